@@ -18,7 +18,7 @@ pub(crate) mod evicted;
 
 use crate::delegations::guard::{Guard, Sender};
 use crate::delegations::queued;
-use crate::ops::{leases, move_across};
+use crate::ops::{leases, run};
 use crate::read;
 use crate::schema::command::{CHUNK_PIN_MS, MaintenanceProgress, Request};
 use crate::schema::cross_shard::CrossShard;
@@ -181,7 +181,7 @@ fn execute(
     // Other shards have prepared for all of a request's operations.
     let may_pause = !atomic && request.cross_shard == CrossShard::default();
     let run = |batch: &mut WriteBatch<'_>| {
-        move_across::begin(batch, request);
+        run::begin(batch, request);
         let mut guard = Guard::new(batch, &request.user, Sender::of(request));
         let admitted = batch.attempt(|batch| queued::admit(batch, request, wall))?;
         let stamps = match admitted {
@@ -201,11 +201,11 @@ fn execute(
             }
             has_started |= ops[at] != Op::Skip;
             let caller = stamps.get(at).map_or(caller, |it| caller.stamped(it));
-            match batch.within_budget(|batch| move_across::run_op(batch, &caller, request, at))? {
+            match batch.within_budget(|batch| run::run_op(batch, &caller, request, at))? {
                 Err(rejection)
                     if *atomic
                         || aborts_request(rejection)
-                        || move_across::exceeds_own_quota(request, at, rejection) =>
+                        || run::exceeds_own_quota(request, at, rejection) =>
                 {
                     return Ok(Err(Abort { at, rejection }));
                 }
@@ -213,7 +213,7 @@ fn execute(
             }
         }
         let checked = batch.attempt(|batch| guard.check_changes(batch))?;
-        if let Err(rejection) = checked.and(move_across::commit(batch, request)?) {
+        if let Err(rejection) = checked.and(run::commit(batch, request)?) {
             return Ok(Err(Abort { at: 0, rejection }));
         }
         guard.recall_ineligible(batch, ops)?;

@@ -94,7 +94,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
         Op::Lease(op) => leases::apply(batch, caller, op),
         Op::Multipart(op) => multipart::apply(batch, caller, op),
         Op::Object(op) => objects::apply(batch, caller, op),
-        // It needs its request, so `move_across::run_op` runs it. It cannot be prepared.
+        // It needs its request, so `run::run_op` runs it. It cannot be prepared.
         Op::Snapshot(_) => reject(Reason::Invalid(Invalid::Snapshot)),
         Op::Skip => reject(Reason::WrongShard),
     }

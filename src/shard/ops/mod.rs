@@ -1,5 +1,5 @@
-//! The namespace operations. `dispatch` maps each [`Op`](dfs_proto::Op) to a function in
-//! one of the other files.
+//! The namespace operations. `run` runs those of a request, and states the order of all guards.
+//! `dispatch` maps each [`Op`](dfs_proto::Op) to a function in one of the other files.
 //!
 //! - `access`: the permission checks that the others call.
 //! - `dirs`: creates directories.
@@ -18,7 +18,7 @@
 //! - `rename`: renames and exchanges entries within the shard.
 //! - `snapshots`: creates and removes directory snapshots, and their schedules.
 //! - `path_limits`: keeps the paths in a moved directory within their limits.
-//! - `move_across`: runs a request with what other shards have prepared; renames between shards.
+//! - `move_across`: renames between shards.
 
 pub(crate) mod access;
 pub(crate) mod attrs;
@@ -36,6 +36,7 @@ pub(crate) mod posix;
 pub(crate) mod remove;
 pub(crate) mod rename;
 pub(crate) mod rewrite;
+pub(crate) mod run;
 pub(crate) mod snapshots;
 pub(crate) mod uploads;
 pub(crate) mod write;

@@ -1,110 +1,32 @@
-//! Pure: runs a request together with what other shards have prepared for it, and applies one
-//! shard's half of a cross-shard rename. [`txn`](crate::txn) describes the protocol.
+//! Pure: applies one shard's half of a cross-shard rename. [`txn`](crate::txn) describes the protocol.
 
 use crate::ops::rename::{
     authorize_source, check_source, find_source, resolve_source, validate_paths, validate_target,
 };
-use crate::ops::{access, dispatch, leases, path_limits, posix, remove, snapshots};
+use crate::ops::{access, path_limits, posix, remove};
 use crate::quotas::enforce::within_quotas;
-use crate::schema::command::Request;
-use crate::schema::cross_shard::{Incoming, Move, Reattachment, Role};
+use crate::schema::cross_shard::{Incoming, Move};
 use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::keys;
 use crate::schema::records::{ChildShard, Deleted, Entry, LoggedChange, encode};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::schema::txn_record::{EXPORT_RETENTION_MS, Transaction};
 use crate::state::caller::Caller;
-use crate::state::changelog::junction_log;
 use crate::state::intents::ensure_attached;
 use crate::state::leases::ranges;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::write_batch::reattachment_log::ReattachmentLog;
-use crate::state::{changelog, entries, junctions, transactions, trash};
+use crate::state::{changelog, entries, junctions, trash};
 use crate::transfer::staging;
 use crate::versioning::renames::RenameCheck;
 use dfs_core::error::{Invalid, Reason, Result, VersioningReason};
 use dfs_core::types::{Kind, Name, Replacement, TxnId};
-use dfs_proto::{Effect, Op, OpOutput, OpResult, Rejection};
+use dfs_proto::{Effect, Op, OpOutput, OpResult};
 use dfs_store::record::record_hash;
 
 const OUTDATED: Reason = Reason::PreparationOutdated;
 /// The fingerprint of every file with several names. Such a file cannot leave its shard.
 const LINKED: u64 = 0;
-
-/// Starts a request.
-pub(crate) fn begin(batch: &mut WriteBatch<'_>, request: &Request) {
-    batch.reattachment_log = ReattachmentLog::new(request.cross_shard.not_empty.clone());
-    batch.reattachment_log.child_trash = request.mutation.extensions.get().unwrap_or_default();
-    batch.reattachment_log.revision = batch.header().revision;
-}
-
-/// Runs this shard's part of the operation at `index`, and rolls it back if it is rejected.
-pub(crate) fn run_op(
-    batch: &mut WriteBatch<'_>,
-    caller: &Caller<'_>,
-    request: &Request,
-    index: usize,
-) -> Result<OpResult> {
-    let op = &request.mutation.ops[index];
-    if let Op::Snapshot(op) = op {
-        return snapshots::request::run(batch, caller, request, op);
-    }
-    match request.cross_shard.role(index) {
-        None => run_part(batch, caller, op, None),
-        Some(Role::Remote(result)) => Ok(*result),
-        Some(Role::Move(half)) => Ok(match run_part(batch, caller, op, Some(half))? {
-            Err(why) if exceeds_own_quota(request, index, why) => Err(why),
-            // Report an unplanned rejection as outdated. A request that is not atomic would
-            // otherwise go on and commit the other half.
-            Err(why) if !request.mutation.atomic && half.rejection != Some(why) => {
-                Err(OUTDATED.into())
-            }
-            result => result,
-        }),
-    }
-}
-
-/// Returns whether a quota has rejected this shard's half of an exchange, whose other half is
-/// prepared. That aborts the entire request, because preparing it again would not help.
-pub(crate) fn exceeds_own_quota(request: &Request, index: usize, why: Rejection) -> bool {
-    matches!(why.reason, Reason::QuotaExceeded(_))
-        && matches!(request.cross_shard.role(index), Some(Role::Move(half)) if half.rejection.is_none())
-}
-
-/// Runs an operation, or this shard's half of a rename, unless a lock forbids it.
-pub(crate) fn run_part(
-    batch: &mut WriteBatch<'_>,
-    caller: &Caller<'_>,
-    op: &Op,
-    half: Option<&Move>,
-) -> Result<OpResult> {
-    leases::guarded(batch, caller, op, half, |batch| match half {
-        Some(half) => run_half(batch, caller, op, half),
-        None => dispatch::run_op(batch, caller, op),
-    })
-}
-
-/// Ends a request whose operations have run: commits its participants. Rejects, so that all must be
-/// rolled back, unless exactly the child shards that it has reattached are frozen for that.
-pub(crate) fn commit(
-    batch: &mut WriteBatch<'_>,
-    request: &Request,
-) -> Result<Result<(), Rejection>> {
-    let prepared = &request.cross_shard;
-    let mutation = &request.mutation;
-    let reattachments = junctions::reattachments(batch)?;
-    if Reattachment::digest(&reattachments) != prepared.reattachments {
-        return Ok(Err(OUTDATED.into()));
-    }
-    if prepared.participants.is_empty() {
-        return Ok(Ok(()));
-    }
-    let before = batch.reattachment_log.revision;
-    junction_log::record_reattachments(batch, before, &reattachments)?;
-    let id = Some(mutation.into());
-    batch.attempt(|batch| transactions::commit(batch, &prepared.participants, id))
-}
 
 /// Returns a hash that changes if an entry or anything below it changes. That includes advisory
 /// locks: one that is taken or renewed after the copy would be lost.
@@ -123,7 +45,7 @@ pub(crate) fn fingerprint(
 }
 
 /// Applies one half of a rename, provided that the outgoing entry is still what was copied.
-fn run_half(
+pub(super) fn run_half(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     op: &Op,

@@ -22,7 +22,7 @@
 
 use crate::delegations::guard::{Guard, Sender};
 use crate::ops::leases::is_allowed_in_batch;
-use crate::ops::{dispatch, move_across};
+use crate::ops::{dispatch, move_across, run};
 use crate::schema::command::CHUNK_PIN_MS;
 use crate::schema::cross_shard::{Incoming, Move, Participant, Staging};
 use crate::schema::keys;
@@ -72,7 +72,7 @@ pub(super) fn prepare(
     guard.check_paths(batch, ops)?.map_err(OpError::Rejected)?;
     let run_op = |batch: &mut WriteBatch<'_>, at: usize| {
         let (op, half) = &request.ops[at];
-        let result = move_across::run_part(batch, &caller, op, half.as_ref())?;
+        let result = run::run_part(batch, &caller, op, half.as_ref())?;
         guard.note_changes(batch).map(|()| result)
     };
     let count = request.ops.len();

@@ -2,7 +2,7 @@
 //! reattach.
 
 use crate::ops::leases::tokens_of;
-use crate::ops::move_across;
+use crate::ops::run;
 use crate::read::{self, LookupResult};
 use crate::schema::command::Request;
 use crate::schema::cross_shard::{Blocker, Reattachment, Role};
@@ -99,7 +99,7 @@ pub fn of_request(
     let count = request.mutation.ops.len();
     let atomic = request.mutation.atomic;
     let not_empty = &request.cross_shard.not_empty;
-    let run_op = |batch: &mut WriteBatch<'_>, at| move_across::run_op(batch, &caller, request, at);
+    let run_op = |batch: &mut WriteBatch<'_>, at| run::run_op(batch, &caller, request, at);
     Ok(run(&mut batch, count, atomic, not_empty, run_op)?.0)
 }
 
@@ -124,11 +124,10 @@ pub fn forbidden_ops(
     let tokens = tokens_of(&request.mutation).unwrap_or_default();
     let caller = caller_of(request, &tokens, wall);
     let mut forbidden = BTreeSet::new();
-    move_across::begin(&mut batch, request);
+    run::begin(&mut batch, request);
     batch.attempt_all(|batch| {
         for (at, op) in request.mutation.ops.iter().enumerate() {
-            let result =
-                batch.within_budget(|batch| move_across::run_part(batch, &caller, op, None))?;
+            let result = batch.within_budget(|batch| run::run_part(batch, &caller, op, None))?;
             if is_rejected(&result, Reason::OverBudget) {
                 // The request will be rolled back, and be tried again in parts.
                 break;
