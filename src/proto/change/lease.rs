@@ -102,7 +102,7 @@ pub enum LeaseOp {
     /// changes of paths that the token does not cover.
     Check(LockToken),
     /// Replaces a lease's [`ByteRange::EXPANDED`] with these parts of it; with none, ends the lease.
-    /// Changes no other lease, so it may be repeated or arrive late. Since state machine version 12.
+    /// Changes no other lease, so it may be repeated or arrive late.
     Shrink {
         token: LockToken,
         #[serde(deserialize_with = "codec::at_most::<_, _, { LeaseOp::SHRINK_RANGES_MAX }>")]

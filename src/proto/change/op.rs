@@ -138,12 +138,11 @@ pub enum Op {
     Multipart(Box<MultipartOp>),
     /// Changes a key of a bucket.
     Object(Box<ObjectOp>),
-    /// Changes the snapshots or schedules of a directory. Since state machine version 7.
+    /// Changes the snapshots or schedules of a directory.
     Snapshot(Box<SnapshotOp>),
-    /// Changes the quota of a directory. Since state machine version 9.
+    /// Changes the quota of a directory.
     SetQuota { path: DfsPath, change: QuotaChange },
     /// Gives the file at `from` the further name `to`, which must be free and in the same directory.
-    /// Since state machine version 12.
     Link {
         from: DfsPath,
         to: DfsPath,
@@ -262,7 +261,7 @@ pub enum Body {
     Edit(#[serde(deserialize_with = "codec::at_most::<_, _, BATCH_ITEMS_MAX>")] Vec<Edit>),
     Special(Special),
     /// The same bytes in other chunks, for `dfs policy apply`. The new version keeps all attributes
-    /// and erases the one that `Precondition::Matches` names. Needs state machine version 8.
+    /// and erases the one that `Precondition::Matches` names.
     Rewrite {
         data: Data,
         /// The compression with which the writer knows all chunks to be written.

@@ -89,8 +89,7 @@ pub enum Query {
     Root,
     /// One step of the search for an entry that a mount knows by its id.
     Locate { user: Principal, probe: Probe },
-    /// The milliseconds until all of the shard's deletions are due. This query and all later ones
-    /// need state machine version 6.
+    /// The milliseconds until all of the shard's deletions are due.
     TrashLeft,
     /// Which of these entries a user may move. The leader delays writes to them until the next such
     /// query with this id.
@@ -99,11 +98,11 @@ pub enum Query {
         user: Principal,
         paths: Vec<DfsPath>,
     },
-    /// The shard's part in snapshots. This query and the next need feature level 0.24.
+    /// The shard's part in snapshots.
     SnapshotState,
     /// Which of these snapshots their home shard has removed.
     RemovedSnapshots(Vec<SnapshotId>),
-    /// The next step of reads in a snapshot. Like the next query, it needs state machine version 7.
+    /// The next step of reads in a snapshot.
     ResumeReads {
         user: Principal,
         snapshot: SnapshotId,
@@ -111,9 +110,9 @@ pub enum Query {
     },
     /// The shard's part in the snapshots of a home shard.
     Coverage { home: GroupId },
-    /// The settings in these directories. Needs feature level 0.25.
+    /// The settings in these directories.
     Settings(Vec<DfsPath>),
-    /// The usage of the shard, also while it is frozen. This and the next need feature level 0.27.
+    /// The usage of the shard, also while it is frozen.
     Usage,
     /// The usage in all shards of the quota of a directory that is in this shard, or above it.
     QuotaUsage(Inode),
@@ -128,7 +127,6 @@ pub enum Query {
         read: RangeRead,
     },
     /// Whether the recalled delegation with this fence has ended. The leader waits a while for that.
-    /// Needs feature level 0.30.
     DelegationEnded(u64),
 }
 

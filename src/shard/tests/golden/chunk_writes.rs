@@ -76,7 +76,7 @@ fn the_encoding_of_fragment_writes_is_stable() {
 }
 
 #[test]
-fn the_encoding_of_the_requests_of_version_0_26_is_stable() {
+fn the_encoding_of_relays_and_batched_requests_is_stable() {
     let range = ChunkRange::entire(HASH, 7);
     let proof = Proof {
         right: range,

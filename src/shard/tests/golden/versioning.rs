@@ -1,4 +1,4 @@
-//! The fields, operations and messages of versioning and Object Lock, and what older clients get.
+//! The fields, operations and messages of versioning and Object Lock.
 
 use super::values::{ETAG, POLICY, file, name, time};
 use super::{golden, golden_variants};
