@@ -1,7 +1,5 @@
 //! Pure: applies `Op::Write`, which creates a file or makes its next version.
 
-mod body;
-
 use crate::links;
 use crate::ops::attrs::change_file;
 use crate::ops::{access, uploads};
@@ -16,8 +14,8 @@ use crate::state::{attrs, changelog, entries, leases, precondition, versions};
 use crate::versioning::chain::VersionChain;
 use crate::versioning::supersede::NewVersion;
 use crate::versioning::{markers, object_lock, supersede, tree};
-use body::{has_checksum, only_appends, validate_special};
 use dfs_core::error::{Invalid, Reason};
+use dfs_core::limits::LINK_TARGET_BYTES_MAX;
 use dfs_core::types::{
     Attrs, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation, ImportedFrom,
     Kind, Precondition, SET_ID_BITS, Special, Xattrs,
@@ -481,5 +479,36 @@ pub(super) fn output(file: &FileInfo, new_version: bool) -> OpOutput {
             chunks: file.chunks(),
             new_version,
         },
+    }
+}
+
+/// Returns whether a body leaves every existing byte as it is.
+fn only_appends(body: &Body) -> bool {
+    let is_append = |edit: &Edit| matches!(edit, Edit::Append(_));
+    matches!(body, Body::Edit(edits) if edits.iter().all(is_append))
+}
+
+fn validate_special(caller: &Caller<'_>, special: &Special) -> StepResult<()> {
+    match special {
+        Special::Symlink(target)
+            if target.is_empty() || target.len() > LINK_TARGET_BYTES_MAX || target.contains(&0) =>
+        {
+            reject(Reason::Invalid(Invalid::LinkTarget))
+        }
+        Special::CharDevice(_) | Special::BlockDevice(_) if !caller.user.admin => {
+            reject(Reason::OnlyAdminCreatesDevices)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether a file has the S3 ETag that the body sets, if it sets one.
+fn has_checksum(current: &FileInfo, body: &Body) -> bool {
+    match body {
+        Body::Replace {
+            checksum: Some(checksum),
+            ..
+        } => current.attrs.extensions.get() == Some(*checksum),
+        _ => true,
     }
 }
