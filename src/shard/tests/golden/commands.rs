@@ -3,7 +3,7 @@
 use super::records::{IDS, dir, former_child, link, page, slot_row};
 use super::snapshot_home;
 use super::values::{PAGE, extensions, file, name, time};
-use super::{golden, golden_by_version, golden_variants, leases, ranges};
+use super::{golden, golden_variants, leases, ranges};
 use crate::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
 use crate::schema::cross_shard::{
     Blocker, CrossShard, Incoming, Move, Participant, Reattachment, Role, Staging,
@@ -136,7 +136,7 @@ fn command_encoding_is_stable() {
             range: ranges::state(),
         })),
     ];
-    golden_by_version("commands", [4; 8], commands);
+    golden_variants("commands", commands);
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn maintenance_task_encoding_is_stable() {
         Task::Quotas(crate::schema::quotas::QuotaTask::CountOwners),
         Task::ClearRetentions(rows()),
     ];
-    golden_by_version("tasks", [13, 14, 15, 15, 15, 15, 17, 17, 18, 18], tasks);
+    golden_variants("tasks", tasks);
 }
 
 #[test]
@@ -340,11 +340,7 @@ fn exported_record_encoding_is_stable() {
             others: vec![name("o")],
         },
     ];
-    golden_by_version(
-        "exported-records",
-        [3, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5],
-        records,
-    );
+    golden_variants("exported-records", records);
 }
 
 #[test]
@@ -381,5 +377,5 @@ fn transaction_encoding_is_stable() {
         Transaction::JunctionExported { shard, at },
         snapshot_home::transaction(),
     ];
-    golden_by_version("transactions", [5; 6], records);
+    golden_variants("transactions", records);
 }

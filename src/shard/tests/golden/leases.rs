@@ -1,7 +1,7 @@
 //! The operations, tokens and records of leases.
 
 use super::values::name;
-use super::{golden, golden_by_version, golden_variants};
+use super::{golden, golden_variants};
 use crate::schema::keys;
 use crate::schema::leases::{Lease, LeaseTotals, LockedFile, Place, RangeHolder};
 use crate::testing::path;
@@ -71,7 +71,7 @@ fn lease_operation_encoding_is_stable() {
             ranges: vec![(RANGE, RangeMode::Shared)],
         },
     ];
-    golden_by_version("lease-ops", [6; 11], ops);
+    golden_variants("lease-ops", ops);
     let targets = vec![token().target, LeaseTarget::Ranges(FileId(3))];
     golden_variants("lease-targets", targets);
     let mut extensions = Extensions::default();

@@ -35,25 +35,6 @@ fn golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value
 /// Like [`golden`], for one value of each variant of an enum, in order. Fails if the enum has a
 /// further variant whose fields can be zero.
 fn golden_variants<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, all: Vec<T>) {
-    golden_grown(name, all.len(), all);
-}
-
-/// Like [`golden_variants`], for an enum that had `first` variants in state machine version 1. The
-/// later ones get a file of their own, so that no published file changes.
-fn golden_grown<T: Serialize + DeserializeOwned + PartialEq + Debug>(
-    name: &str,
-    first: usize,
-    all: Vec<T>,
-) {
-    golden_by_version(name, [first, all.len()], all);
-}
-
-/// Like [`golden_grown`], given the numbers of variants in state machine versions 1, 2 and so on.
-fn golden_by_version<T: Serialize + DeserializeOwned + PartialEq + Debug, const N: usize>(
-    name: &str,
-    counts: [usize; N],
-    mut all: Vec<T>,
-) {
     for (value, index) in all.iter().zip(0_u32..) {
         let position = codec::decode_start::<u32>(&codec::encode(value)).unwrap().0;
         assert_eq!(position, index, "the position of {value:?}");
@@ -62,11 +43,5 @@ fn golden_by_version<T: Serialize + DeserializeOwned + PartialEq + Debug, const 
     postcard::to_slice(&all.len(), &mut next).unwrap();
     let missing = postcard::from_bytes::<T>(&next).ok();
     assert_eq!(missing, None, "a variant has no golden bytes");
-    for (before, version) in counts.into_iter().zip(2..N + 2).rev() {
-        let added = all.split_off(before);
-        if !added.is_empty() {
-            golden(&format!("{name}-v{version}"), &added);
-        }
-    }
     golden(name, &all);
 }

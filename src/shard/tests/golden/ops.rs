@@ -1,7 +1,7 @@
 //! The operations in the log, and the results in session slots.
 
 use super::values::{ETAG, POLICY, S3_CHECKSUM, extents, name, time, xattrs};
-use super::{golden_by_version, golden_variants, leases, posix, snapshot_ops};
+use super::{golden_variants, leases, posix, snapshot_ops};
 use crate::testing::path;
 use dfs_core::error::{Code, Invalid, Reason, WatchEnd};
 use dfs_core::types::{
@@ -127,7 +127,7 @@ fn argument_encoding_is_stable() {
         Precondition::Exists,
         Precondition::DiffersFromS3(S3_CHECKSUM),
     ];
-    golden_by_version("preconditions", [6, 6], conditions);
+    golden_variants("preconditions", conditions);
     golden_variants("removals", vec![File, FileOrEmptyDir, EmptyDir, Tree]);
     let object = Replacement::Object {
         bucket_depth: 1,
@@ -135,7 +135,7 @@ fn argument_encoding_is_stable() {
         target: Supersede,
     };
     let replacements = vec![Never, Posix, Matching(ETAG), Exchange, object];
-    golden_by_version("replacements", [4, 4], replacements);
+    golden_variants("replacements", replacements);
     golden_variants(
         "targets",
         vec![Target::Path(path("/a")), Target::Entry(entry())],
@@ -254,12 +254,12 @@ fn reason_encoding_is_stable() {
         I::Part,
         I::Snapshot,
     ];
-    golden_by_version("invalid", [10, 13, 16, 16, 16, 16], invalid);
+    golden_variants("invalid", invalid);
     let reasons = [
         vec![Reason::Unknown(Code::Denied), Reason::UnknownRequest],
         reasons_of_operations(),
         reasons_of_requests(),
-        reasons_of_version_2(),
+        reasons_of_access(),
         vec![
             Reason::NoSuchMultipartUpload,
             Reason::InvalidPart { number: 1 },
@@ -287,7 +287,7 @@ fn reason_encoding_is_stable() {
 #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Detail(#[serde(with = "Reason")] Reason);
 
-fn reasons_of_version_2() -> Vec<Reason> {
+fn reasons_of_access() -> Vec<Reason> {
     let holder = Uid(2);
     let remaining_ms = 3;
     vec![

@@ -1,4 +1,4 @@
-//! What state machine version 4 adds for mounts.
+//! What a shard stores for mounts.
 
 use super::golden;
 use super::values::{ETAG, time};

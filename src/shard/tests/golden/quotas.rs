@@ -1,4 +1,4 @@
-//! What state machine version 9 adds for quotas, and the messages about them.
+//! What a shard stores for quotas, and the messages about them.
 
 use super::{golden, golden_variants};
 use crate::schema::quotas::{

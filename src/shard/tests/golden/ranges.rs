@@ -1,4 +1,4 @@
-//! What state machine version 9 adds for name ranges.
+//! What a shard stores for name ranges.
 
 use super::golden;
 use super::records::dir;

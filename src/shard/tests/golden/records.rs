@@ -243,7 +243,7 @@ fn change_row_encoding_is_stable() {
             names: super::ranges::names(),
         },
     ];
-    super::golden_by_version("changes", [10, 11, 11, 11, 11, 11, 11, 11], changes);
+    golden_variants("changes", changes);
     let row = ChangeRow {
         time: ShardTime(1),
         wall: time(2),

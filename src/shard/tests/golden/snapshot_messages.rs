@@ -148,7 +148,7 @@ fn the_encoding_of_reads_is_stable() {
             attrs: true,
         },
     ];
-    super::golden_by_version("snapshot-read-queries", [5; 8], queries);
+    super::golden_variants("snapshot-read-queries", queries);
     let file = super::values::file();
     let info = EntryInfo::File(file.clone());
     let answers = vec![

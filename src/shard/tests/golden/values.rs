@@ -147,16 +147,13 @@ fn extension_tags_are_stable() {
     fields.set(&S3_CHECKSUM);
     fields.set(&MultipartUpload(UploadId([7; 16])));
     fields.set(&ChangedRanges(vec![(8, 9)]));
-    golden("extensions", &fields);
-
-    let mut fields = Extensions::default();
     fields.set(&RewriteInfo {
         original: ETAG,
         by_admin: true,
         compression: Compression::Zstd,
     });
     fields.set(&AllowLowerTolerance);
-    golden("extensions-v8", &fields);
+    golden("extensions", &fields);
 }
 
 #[test]
