@@ -178,6 +178,7 @@ pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use options::cancellation::Cancellation;
 pub use options::configured::load_identity;
 pub use options::in_flight::{InFlightChanges, PendingChange};
+pub use options::location;
 pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds, ScanOptions};
 pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;

@@ -3,6 +3,7 @@
 pub(crate) mod cancellation;
 pub(crate) mod configured;
 pub(crate) mod in_flight;
+pub mod location;
 
 use crate::options::in_flight::InFlightChanges;
 use crate::transfer::memory::MemoryPool;

@@ -1,5 +1,6 @@
 //! `dfs watch`: prints the changes of a directory or file as they happen.
 
+use crate::args::paths;
 use crate::output::error::{Outcome, print_note};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
@@ -35,7 +36,7 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
     /// Remote directory or file
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

@@ -3,6 +3,7 @@
 use crate::values::{group_id, parse_etag, parse_mode, removal, user_id};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use dfs_client::location::{local_path, remote_path};
 use dfs_client::{AccountNames, BatchContent, BatchOp, Overwrite};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, ETag, FileVersion, Precondition, Replacement};
@@ -155,7 +156,7 @@ impl Operation {
     /// `usage` for an invalid value, or fields that exclude each other.
     pub fn validate(self, local: LocalFiles) -> Result<Line> {
         use Operation as O;
-        let parsed = |text: String| DfsPath::parse(&text);
+        let parsed = |text: String| remote_path(&text);
         Ok(Line::Ready(match self {
             O::Put {
                 path,
@@ -273,7 +274,9 @@ fn content(data: Text, base64: Text, from: Text, local: LocalFiles) -> Result<Ba
             Ok(bytes) => Ok(BatchContent::Bytes(bytes.into())),
             Err(error) => Err(Error::usage(format!("bad base64 ({error})"))),
         },
-        (None, None, Some(file), LocalFiles::Allowed) => Ok(BatchContent::LocalFile(file.into())),
+        (None, None, Some(file), LocalFiles::Allowed) => {
+            Ok(BatchContent::LocalFile(local_path(file.as_ref())?.into()))
+        }
         (.., LocalFiles::Allowed) => Err(Error::usage(
             "it needs exactly one of \"data\", \"base64\" and \"from\"",
         )),
@@ -315,8 +318,8 @@ pub fn replacement(if_match: Text, overwrite: bool) -> Result<Replacement> {
 }
 
 fn rename(from: &str, to: &str, replace: Replacement) -> Result<BatchOp> {
-    let from = DfsPath::parse(from)?;
-    let to = DfsPath::parse(to)?;
+    let from = remote_path(from)?;
+    let to = remote_path(to)?;
     Ok(BatchOp::Plain(Op::Rename {
         from,
         to,

@@ -4,6 +4,7 @@ use crate::format::frame::{self, FileCipher};
 use crate::format::{Hex, ObjectId, RepositoryKey, config};
 use crate::storage::{LocalStorage, S3Storage, Storage, TEMPORARY_SUFFIX};
 use bytes::Bytes;
+use dfs_client::location::Location;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::token_bucket::TokenBucket;
 use dfs_env::Env;
@@ -97,13 +98,20 @@ impl Repository {
     /// # Errors
     /// `usage` for any other location or invalid S3 settings; `denied` without S3 credentials.
     pub fn new(env: Env, location: &str, options: RepositoryOptions) -> Result<Repository> {
-        let storage: Arc<dyn Storage> = if let Some(rest) = location.strip_prefix("s3://") {
-            Arc::new(S3Storage::new(env.clone(), rest).map_err(|error| error.at(location))?)
-        } else if is_local(location) {
-            Arc::new(LocalStorage::new(env.clone(), location.into()))
-        } else {
-            let error = Error::usage(format!("`{location}` is not the location of a repository"));
-            return Err(error.hint("give a local directory or s3://BUCKET/PREFIX"));
+        let storage: Arc<dyn Storage> = match Location::parse(location.as_ref()) {
+            Ok(Location::S3(rest)) => {
+                Arc::new(S3Storage::new(env.clone(), &rest).map_err(|error| error.at(location))?)
+            }
+            Ok(Location::Local(dir)) if names_directory(location) => {
+                Arc::new(LocalStorage::new(env.clone(), dir))
+            }
+            _ => {
+                let error =
+                    Error::usage(format!("`{location}` is not the location of a repository"));
+                let hint =
+                    format!("give s3://BUCKET/PREFIX, or a local directory such as ./{location}");
+                return Err(error.hint(hint));
+            }
         };
         let bandwidth = options.bytes_per_second.map(TokenBucket::per_second);
         let state = RepositoryState {
@@ -314,8 +322,8 @@ pub(super) fn is_loss(error: &Error) -> bool {
     matches!(error.code, Code::Corrupt | Code::NotFound)
 }
 
-/// Returns false for what looks like a URL or `HOST:PATH`, which must not become a local directory.
-fn is_local(location: &str) -> bool {
+/// Returns false for an empty text, and for `HOST:PATH`, which other backup programs take as remote.
+fn names_directory(location: &str) -> bool {
     let first_name = location.split('/').next().unwrap_or_default();
     !location.is_empty() && !first_name.contains(':')
 }

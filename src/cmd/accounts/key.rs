@@ -1,6 +1,7 @@
 //! `dfs key`: creates, lists, checks and removes access keys.
 
 use crate::admin::node::show_done;
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
@@ -63,7 +64,7 @@ enum Verb {
         /// The access key
         access_key: String,
         /// Read the secret key from this file; `-` is standard input
-        #[arg(long, value_name = "FILE", default_value = "-")]
+        #[arg(long, value_name = "FILE", default_value = "-", value_parser = paths::local())]
         secret_file: PathBuf,
     },
     /// Remove an access key; all nodes reject it within 5 seconds
@@ -91,7 +92,7 @@ struct Create {
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Limit the key to this path and everything below it
-    #[arg(long, value_name = "PATH", default_value = "/")]
+    #[arg(long, value_name = "PATH", default_value = "/", value_parser = paths::remote())]
     prefix: String,
     /// Allow no changes with the key
     #[arg(long)]
@@ -103,7 +104,7 @@ struct Create {
     #[arg(long, value_name = "ID", requires = "secret_file")]
     access_key: Option<String>,
     /// Read the secret of the imported key from this file; `-` is standard input
-    #[arg(long, value_name = "FILE", requires = "access_key")]
+    #[arg(long, value_name = "FILE", requires = "access_key", value_parser = paths::local())]
     secret_file: Option<PathBuf>,
 }
 

@@ -1,5 +1,6 @@
 //! `dfs login`: gets a client identity for a token or from a data directory, and saves it.
 
+use crate::args::paths;
 use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
 use crate::support::home;
@@ -48,6 +49,7 @@ pub struct Args {
     /// Become the administrator from the data directory of a node, running or not. If the node
     /// does not have the CA's key, the identity is the node's own, and works until it is removed
     #[arg(long, value_name = "DIR", conflicts_with_all = ["token", "token_file"])]
+    #[arg(value_parser = paths::local())]
     data: Option<PathBuf>,
 }
 

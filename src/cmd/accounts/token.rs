@@ -1,6 +1,7 @@
 //! `dfs token`: creates, lists and removes the tokens and join secrets that enroll a node or a user.
 
 use crate::admin::node::show_done;
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
@@ -89,6 +90,7 @@ struct Create {
     /// Register the join secret in this file instead; `-` is standard input. It admits any number of
     /// nodes until `dfs token rm` removes it
     #[arg(long, value_name = "FILE", conflicts_with_all = ["client", "user", "admin", "group", "ttl"])]
+    #[arg(value_parser = paths::local())]
     secret_file: Option<PathBuf>,
 }
 

@@ -1,5 +1,6 @@
 //! `dfs bench`: runs a benchmark workload and prints one result row per phase.
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::runtime::shutdown::interrupted;
@@ -51,10 +52,10 @@ pub struct Args {
     #[arg(long)]
     one_directory: bool,
     /// Remote directory in which the benchmark creates its own; you must be able to write there
-    #[arg(long, value_name = "PATH", default_value = "/")]
+    #[arg(long, value_name = "PATH", default_value = "/", value_parser = paths::remote())]
     dir: String,
     /// Directory for temporary local files [default: the system's temporary directory]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = paths::local())]
     scratch: Option<PathBuf>,
 }
 

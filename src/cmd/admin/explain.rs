@@ -1,6 +1,7 @@
 //! `dfs explain`: shows the shard, the leader and the chunk locations of a path.
 
 use crate::admin::ring::show_chunk_locations;
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
@@ -21,7 +22,7 @@ dfs explain /backups/db.dump";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Remote file or directory
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

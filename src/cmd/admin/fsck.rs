@@ -1,5 +1,6 @@
 //! `dfs fsck`: runs the read-only consistency check and prints its report.
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::text::{Count, Escaped};
 use crate::support::context::Context;
@@ -28,7 +29,7 @@ pub struct Args {
     #[arg(long)]
     quick: bool,
     /// Any path in the shard to check
-    #[arg(value_name = "PATH", default_value = "/")]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = paths::remote())]
     path: String,
 }
 

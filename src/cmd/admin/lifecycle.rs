@@ -2,6 +2,7 @@
 
 use crate::output::error::{Denials, Outcome, print_note};
 use crate::support::context::Context;
+use dfs_client::location::without_scheme;
 use dfs_core::types::{DfsPath, Name};
 use dfs_gateway_server::bucket::DIRECTORY_DEFAULT;
 use dfs_gateway_server::expiry::{Report, Run};
@@ -43,7 +44,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let Verb::Run { bucket, dry_run } = args.verb;
     let bucket = match bucket.strip_prefix("s3://") {
         Some(name) => name.trim_end_matches('/').to_owned(),
-        None => bucket,
+        None => without_scheme(&bucket)?.to_owned(),
     };
     let path = if bucket.starts_with('/') {
         DfsPath::parse(&bucket)?

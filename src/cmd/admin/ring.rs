@@ -1,5 +1,6 @@
 //! `dfs ring`: shows the consistent-hash ring, chunk locations and rebalancing estimates.
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::context::Context;
@@ -41,7 +42,7 @@ enum Verb {
     #[command(after_help = LOCATE_EXAMPLES)]
     Locate {
         /// Remote file
-        #[arg(value_name = "PATH")]
+        #[arg(value_name = "PATH", value_parser = paths::remote())]
         path: String,
     },
     /// Estimate how much data would move if nodes were added

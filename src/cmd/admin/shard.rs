@@ -2,6 +2,7 @@
 
 use crate::admin::node::show_done;
 use crate::admin::node_names::{resolve, resolve_all};
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::status::shard_label;
 use crate::output::table::Table;
@@ -61,7 +62,7 @@ enum Verb {
     #[command(after_help = SPLIT_EXAMPLES)]
     Split {
         /// Directory that becomes the root of the new shard
-        #[arg(value_name = "PATH")]
+        #[arg(value_name = "PATH", value_parser = paths::remote())]
         path: String,
         /// Also split off the names from NAME to the end of their range; PATH may be a shard already
         #[arg(long, value_name = "NAME")]
@@ -76,7 +77,7 @@ enum Verb {
     #[command(after_help = MERGE_EXAMPLES)]
     Merge {
         /// Root directory of the shard
-        #[arg(value_name = "PATH")]
+        #[arg(value_name = "PATH", value_parser = paths::remote())]
         path: String,
         /// Merge the name range that has NAME; it must be empty, without trash, locks or snapshots
         #[arg(long, value_name = "NAME")]

@@ -1,5 +1,6 @@
 //! `dfs upload`: lists and aborts unfinished uploads.
 
+use crate::args::paths;
 use crate::output::error::{Failure, Outcome};
 use crate::output::table::Table;
 use crate::output::text::Count;
@@ -46,7 +47,7 @@ enum Verb {
     #[command(after_help = LS_EXAMPLES)]
     Ls {
         /// Only uploads to this path or below it
-        #[arg(default_value = "/")]
+        #[arg(default_value = "/", value_parser = paths::remote())]
         path: String,
     },
     Abort(Abort),
@@ -60,6 +61,7 @@ enum Verb {
 struct Abort {
     /// An id that `dfs upload ls` shows, or a path for all uploads to it or below it
     #[arg(value_name = "ID|PATH", required_unless_present = "older")]
+    #[arg(value_parser = paths::remote())]
     targets: Vec<String>,
     /// Only uploads that have been idle for this long; running ones are active every 5 minutes
     #[arg(long, value_name = "DUR", value_parser = parse_duration)]

@@ -1,6 +1,7 @@
 //! The global flags, and the flag groups that several commands share.
 
 use crate::args::lock_token::LockFlag;
+use crate::args::paths;
 use clap::{ArgAction, Args};
 use dfs_client::OpIds;
 use dfs_core::config::units::{ByteRange, parse_duration, parse_range};
@@ -22,10 +23,12 @@ pub struct Globals {
     pub cluster: Option<String>,
     /// Settings file to read instead of the default ones (or set DFS_CONFIG)
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(value_parser = paths::local())]
     pub config: Option<PathBuf>,
     /// Identity file to authenticate with (default: DFS_IDENTITY, then the settings file, then
     /// ~/.config/dfs/identity.dfs)
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    #[arg(value_parser = paths::local())]
     pub identity: Option<PathBuf>,
     /// Print results (standard output) and errors (standard error) as JSON
     #[arg(long, global = true, help_heading = HEADING)]

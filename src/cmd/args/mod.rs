@@ -1,6 +1,6 @@
 //! Arguments that several verbs share, and how they are interpreted:
 //! - flags: `globals`, `transfer`, `etag`;
-//! - sources and targets: `operands`, `sources`, `targets`;
+//! - sources and targets: `operands`, `paths`, `sources`, `targets`;
 //! - attributes: `mode`, `owner`;
 //! - the errors for arguments that do not parse: `usage`.
 
@@ -10,6 +10,7 @@ pub(crate) mod lock_token;
 pub(crate) mod mode;
 pub(crate) mod operands;
 pub(crate) mod owner;
+pub(crate) mod paths;
 pub(crate) mod sources;
 pub(crate) mod targets;
 pub(crate) mod transfer;

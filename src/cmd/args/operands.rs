@@ -2,11 +2,8 @@
 //! list. With two lists, an option between them would end the first and make the target an
 //! unexpected argument.
 
-use dfs_client::names;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::DfsPath;
 use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 
 /// Splits the paths into at least one source and the target, which is last. `target` is the
 /// target's name in the help text.
@@ -30,16 +27,6 @@ pub fn not_utf8(typed: &OsStr) -> Error {
         .hint("write each invalid byte XX as the character U+EFXX")
 }
 
-/// Returns the path of an operand of the form `dfs:/PATH`, and `None` for a local one.
-pub fn prefixed_remote(typed: &OsStr) -> Result<Option<DfsPath>> {
-    let path = typed
-        .as_bytes()
-        .strip_prefix(b"dfs:")
-        .map(OsStr::from_bytes);
-    let parse = |path| DfsPath::parse(&names::escape(path));
-    path.map(parse).transpose()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -53,11 +40,5 @@ mod tests {
             assert_eq!(error.code, Code::Usage);
             assert!(error.message.ends_with("<DST>"), "{error}");
         }
-    }
-
-    #[test]
-    fn a_remote_path_that_is_not_utf8_is_escaped() {
-        let path = prefixed_remote(OsStr::from_bytes(b"dfs:/a\xff")).unwrap();
-        assert_eq!(path.unwrap().as_str(), "/a\u{efff}");
     }
 }

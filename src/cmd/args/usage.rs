@@ -79,6 +79,10 @@ fn unknown_words(error: &clap::Error) -> Option<String> {
 
 /// Converts a clap error to the dfs format: `what is wrong; what to do`.
 pub fn usage_error(error: &clap::Error) -> Error {
+    let cause = std::error::Error::source(error).and_then(|it| it.downcast_ref::<Error>());
+    if let Some(bad_path) = cause.filter(|cause| cause.path.is_some()) {
+        return bad_path.clone();
+    }
     let text = error.render().to_string();
     let body = text.strip_prefix("error: ").unwrap_or(&text);
     // The first paragraph says what is wrong; tips and usage follow.

@@ -2,6 +2,7 @@
 
 use crate::args::globals::OpFlag;
 use crate::args::mode::Mode;
+use crate::args::paths;
 use crate::attrs::set_attrs::{set_all, set_each};
 use crate::output::error::Outcome;
 use crate::support::context::Context;
@@ -39,7 +40,7 @@ pub struct Args {
     #[arg(value_name = "MODE", value_parser = Mode::parse, allow_hyphen_values = true)]
     mode: Mode,
     /// Remote files, directories or quoted patterns
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

@@ -2,6 +2,7 @@
 
 use crate::args::globals::OpFlag;
 use crate::args::owner::Owner;
+use crate::args::paths;
 use crate::attrs::set_attrs::{set_all, set_each};
 use crate::output::error::Outcome;
 use crate::support::context::Context;
@@ -38,7 +39,7 @@ pub struct Args {
     #[arg(value_name = "USER[:GROUP]", value_parser = Owner::parse)]
     owner: Owner,
     /// Remote files, directories or quoted patterns
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

@@ -1,6 +1,7 @@
 //! `dfs policy`: sets and shows the settings that a directory passes down.
 
 use crate::args::globals::{OpFlag, ReadFlag};
+use crate::args::paths;
 use crate::attrs::policy_apply;
 use crate::output::error::{Outcome, print_note};
 use crate::output::policy::render_policy;
@@ -78,7 +79,7 @@ enum PolicyVerb {
         #[command(flatten)]
         op: OpFlag,
         /// Remote directory
-        #[arg(value_name = "PATH")]
+        #[arg(value_name = "PATH", value_parser = paths::remote())]
         path: String,
     },
     /// Show the settings in effect at a path, and where each comes from
@@ -87,7 +88,7 @@ enum PolicyVerb {
         #[command(flatten)]
         read: ReadFlag,
         /// Remote directory or file
-        #[arg(value_name = "PATH")]
+        #[arg(value_name = "PATH", value_parser = paths::remote())]
         path: String,
     },
     Apply(policy_apply::Args),

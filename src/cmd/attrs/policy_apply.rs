@@ -1,5 +1,6 @@
 //! `dfs policy apply`: converts stored files to the policies of their directories.
 
+use crate::args::paths;
 use crate::args::transfer::RateFlag;
 use crate::output::error::{Failure, Outcome};
 use crate::output::text::{Count, Escaped};
@@ -43,7 +44,7 @@ pub struct Args {
     #[command(flatten)]
     rate: RateFlag,
     /// Remote directory or file
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

@@ -1,6 +1,7 @@
 //! `dfs quota`: sets and shows the limits of directories and users.
 
 use crate::args::globals::OpFlag;
+use crate::args::paths;
 use crate::output::error::{Outcome, print_note};
 use crate::output::quota::{excess_notes, render_quotas};
 use crate::support::context::Context;
@@ -73,7 +74,7 @@ enum QuotaVerb {
     #[command(after_help = LS_EXAMPLES)]
     Ls {
         /// Remote directory; without it, all directories and also users
-        #[arg(value_name = "PATH")]
+        #[arg(value_name = "PATH", value_parser = paths::remote())]
         path: Option<String>,
     },
     /// Remove both limits of a directory or a user
@@ -93,7 +94,7 @@ struct Subject {
     #[arg(long, value_name = "USER")]
     user: Option<String>,
     /// Remote directory
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: Option<String>,
 }
 

@@ -1,6 +1,7 @@
 //! `dfs xattr`: lists, prints, sets and removes extended attributes.
 
 use crate::args::globals::{OpFlag, ReadFlag};
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
@@ -52,7 +53,7 @@ enum XattrVerb {
         #[command(flatten)]
         read: ReadFlag,
         /// Remote file or directory
-        #[arg(value_name = "PATH")]
+        #[arg(value_name = "PATH", value_parser = paths::remote())]
         path: String,
     },
     /// Print the exact bytes of a value
@@ -87,7 +88,7 @@ enum XattrVerb {
 #[derive(clap::Args)]
 struct Attribute {
     /// Remote file or directory
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
     /// Name of the attribute, such as user.comment
     #[arg(value_name = "NAME")]

@@ -1,5 +1,6 @@
 //! `dfs backup create`: backs up a directory from a snapshot.
 
+use crate::args::paths;
 use crate::args::transfer::RateFlag;
 use crate::backup::repository::{KeyFlag, backup_json};
 use crate::output::error::{Failure, Outcome};
@@ -54,7 +55,7 @@ pub struct Args {
     #[command(flatten)]
     rate: RateFlag,
     /// A remote directory, which may be in a snapshot
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
     /// A local directory or s3://BUCKET/PREFIX
     repo: String,

@@ -1,5 +1,6 @@
 //! `dfs backup keygen`: creates the key of an encrypted repository.
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use dfs_backup::repository::create_key_file;
@@ -19,7 +20,7 @@ dfs backup keygen backup.key";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// The local file to create
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", value_parser = paths::local())]
     file: PathBuf,
 }
 

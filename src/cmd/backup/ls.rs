@@ -1,5 +1,6 @@
 //! `dfs backup ls`: lists the backups of a repository, or a directory of one.
 
+use crate::args::paths;
 use crate::backup::repository::{KeyFlag, backup_json};
 use crate::output::error::{Failure, Outcome, report};
 use crate::output::table::Table;
@@ -35,6 +36,7 @@ pub struct Args {
     /// A backup's id, a unique prefix of it, or `latest`
     id: Option<String>,
     /// A path relative to the directory that was backed up
+    #[arg(value_parser = paths::remote())]
     subpath: Option<String>,
 }
 

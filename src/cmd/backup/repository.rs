@@ -1,5 +1,6 @@
 //! What the verbs of `dfs backup` share: the key, the repository, and the JSON of a backup.
 
+use crate::args::paths;
 use crate::support::context::Context;
 use crate::support::secret::read_secret;
 use dfs_backup::format::RepositoryKey;
@@ -16,7 +17,8 @@ pub struct KeyFlag {
         long,
         value_name = "FILE",
         env = "DFS_BACKUP_KEY_FILE",
-        hide_env_values = true
+        hide_env_values = true,
+        value_parser = paths::local()
     )]
     key_file: Option<PathBuf>,
 }

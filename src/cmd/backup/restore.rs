@@ -1,7 +1,7 @@
 //! `dfs backup restore`: restores a backup to a local path, to standard output, or into a cluster.
 
 use crate::args::lock_token::LockFlag;
-use crate::args::operands::prefixed_remote;
+use crate::args::paths;
 use crate::args::transfer::RateFlag;
 use crate::backup::repository::KeyFlag;
 use crate::fs::transfer::cat::PipeWatcher;
@@ -11,6 +11,7 @@ use crate::support::context::Context;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_tree, tree_outcome};
 use dfs_backup::RestoreSource;
+use dfs_client::location::Location;
 use dfs_client::{ImportOptions, Progress};
 use dfs_core::error::Error;
 use dfs_core::types::DfsPath;
@@ -52,7 +53,7 @@ pub struct Args {
     #[arg(short, long)]
     archive: bool,
     /// Restore only this entry, named from the directory that was backed up
-    #[arg(long, value_name = "SUBPATH")]
+    #[arg(long, value_name = "SUBPATH", value_parser = paths::remote())]
     path: Option<String>,
     /// First restore the users, groups and settings, from an administrator's backup of /
     #[arg(long)]
@@ -77,7 +78,16 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let remote = prefixed_remote(&args.target)?;
+    let remote = match Location::parse(&args.target)? {
+        Location::Local(_) => None,
+        Location::Remote(path) => Some(path),
+        Location::S3(_) => {
+            let url = args.target.display();
+            let hint = format!("give dfs:/PATH, or a local path such as ./{url}");
+            let error = Error::usage("a restore cannot write to S3");
+            return Err(error.at(url).hint(hint).into());
+        }
+    };
     if args.target.is_empty() {
         return Err(Error::usage("DST is empty")
             .hint("use . for the current directory")

@@ -12,12 +12,16 @@ use std::io;
 /// Returns the file name and the text of `dfs.1`, and of a page for each verb and sub-verb.
 pub fn pages(mut dfs: Command) -> io::Result<Vec<(String, String)>> {
     dfs.build();
-    let mut pages = vec![page(&dfs, &[])?];
-    for verb in dfs.get_subcommands() {
-        pages.push(page(verb, &[&dfs])?);
-        for sub_verb in verb.get_subcommands() {
-            pages.push(page(sub_verb, &[&dfs, verb])?);
-        }
+    let mut pages = Vec::new();
+    let mut waiting = vec![(&dfs, Vec::new())];
+    while let Some((command, mut parents)) = waiting.pop() {
+        pages.push(page(command, &parents)?);
+        parents.push(command);
+        waiting.extend(
+            command
+                .get_subcommands()
+                .map(|verb| (verb, parents.clone())),
+        );
     }
     Ok(pages)
 }

@@ -1,5 +1,6 @@
 //! `dfs lock`: takes or renews a lock, and prints its token or runs a command under it.
 
+use crate::args::paths;
 use crate::lock::{command, ls};
 use crate::output::error::{Failure, Outcome};
 use crate::support::context::Context;
@@ -57,7 +58,7 @@ pub struct Args {
     #[arg(long, value_name = "TOKEN", conflicts_with = "wait")]
     renew: Option<String>,
     /// Remote name, file or directory
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required = true, value_parser = paths::remote())]
     path: Option<String>,
     /// Local command to run while the lock is held
     #[arg(value_name = "COMMAND", last = true)]

@@ -1,5 +1,6 @@
 //! `dfs lock ls`: lists locks, locked ranges and delegations.
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::context::Context;
@@ -25,7 +26,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value = "10000")]
     limit: NonZeroUsize,
     /// Remote name, file or directory
-    #[arg(value_name = "PATH", default_value = "/")]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = paths::remote())]
     path: String,
 }
 

@@ -1,5 +1,6 @@
 //! `dfs unlock`: releases a lock.
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use dfs_client::HeldLock;
@@ -28,7 +29,7 @@ pub struct Args {
     #[arg(long, conflicts_with = "token")]
     force: bool,
     /// The locked path
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

@@ -4,13 +4,11 @@
 //! exists, which can be a link to dfs. Otherwise it runs `mount.fuse`, which passes the same to `dfs`.
 
 use clap::error::ContextKind;
+use dfs_client::location::SCHEME;
 use dfs_core::error::Error;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
-
-/// Starts the source in `/etc/fstab`. mount(8) would resolve a plain path on the local disk.
-pub const SOURCE_PREFIX: &str = "dfs:";
 
 /// Options that are meant for mount(8), or ask for the default. `suid` and `dev` are among them
 /// because `mount.fuse` adds both unasked.
@@ -33,7 +31,8 @@ pub fn translate(args: &[OsString]) -> Option<Call> {
         return None;
     };
     let is_link = (Path::new(program).file_name()?.as_bytes()).starts_with(b"mount.");
-    if !is_link && !source.as_bytes().starts_with(SOURCE_PREFIX.as_bytes()) {
+    // The source in `/etc/fstab` is a URL. mount(8) would resolve a plain path on the local disk.
+    if !is_link && !source.as_bytes().starts_with(SCHEME.as_bytes()) {
         return None;
     }
     let mut line = Vec::from(["dfs", "mount", "--daemon"].map(OsString::from));

@@ -1,7 +1,7 @@
 //! `dfs mount`: connects, mounts, prints the ready line, and unmounts on a signal.
 
 use super::daemon;
-use super::helper::SOURCE_PREFIX;
+use crate::args::paths;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::{Context, env_var};
 use crate::support::runtime::signals::stop_signal;
@@ -72,7 +72,7 @@ pub struct Args {
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     cache_size: Option<u64>,
     /// Also keep content that was read in this local directory, unencrypted, for later mounts too
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = paths::local())]
     cache_dir: Option<PathBuf>,
     /// Space that this mount may use in --cache-dir (default: 10GiB)
     #[arg(long, value_name = "SIZE", value_parser = parse_cache_dir_size, requires = "cache_dir")]
@@ -85,13 +85,13 @@ pub struct Args {
     #[arg(long)]
     pub daemon: bool,
     /// File that --daemon appends its log to (default: ~/.local/state/dfs/mount.log)
-    #[arg(long, value_name = "FILE", requires = "daemon")]
+    #[arg(long, value_name = "FILE", requires = "daemon", value_parser = paths::local())]
     log_file: Option<PathBuf>,
     /// Remote directory
-    #[arg(value_name = "REMOTE")]
+    #[arg(value_name = "REMOTE", value_parser = paths::remote())]
     remote: String,
     /// Local directory
-    #[arg(value_name = "MOUNTPOINT")]
+    #[arg(value_name = "MOUNTPOINT", value_parser = paths::local())]
     mount_point: PathBuf,
 }
 
@@ -126,8 +126,7 @@ fn mount_options(args: &Args, cx: &Context) -> Result<MountOptions> {
         let error = Error::new(Code::Denied, "--allow-suid or --allow-dev needs root");
         return Err(error.hint("mount as root, or without them"));
     }
-    let remote = args.remote.strip_prefix(SOURCE_PREFIX);
-    let default = MountOptions::new(DfsPath::parse(remote.unwrap_or(&args.remote))?);
+    let default = MountOptions::new(DfsPath::parse(&args.remote)?);
     // A daemon leaves its working directory.
     let absolute = |dir| std::path::absolute(dir).map_err(|e| Error::io("find", dir, &e));
     Ok(MountOptions {

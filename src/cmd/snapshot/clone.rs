@@ -1,6 +1,7 @@
 //! `dfs snapshot clone`: makes a writable copy of a snapshot.
 
 use crate::args::lock_token::LockFlag;
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::snapshot::shared::JobsFlag;
 use crate::support::context::Context;
@@ -25,11 +26,12 @@ pub struct Args {
     #[command(flatten)]
     lock: LockFlag,
     /// Remote directory
+    #[arg(value_parser = paths::remote())]
     path: String,
     /// Name of its snapshot
     name: String,
     /// Remote path of the copy
-    #[arg(value_name = "DST")]
+    #[arg(value_name = "DST", value_parser = paths::remote())]
     target: String,
 }
 

@@ -1,5 +1,6 @@
 //! `dfs snapshot create`: takes a snapshot of a directory.
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::text::Escaped;
 use crate::snapshot::shared::OpIdFlag;
@@ -25,6 +26,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpIdFlag,
     /// Remote directory
+    #[arg(value_parser = paths::remote())]
     path: String,
     /// Name of the snapshot; by default the time in UTC, such as 2027-01-31T120000Z
     name: Option<String>,

@@ -1,5 +1,6 @@
 //! `dfs snapshot diff`: lists what has changed since a snapshot.
 
+use crate::args::paths;
 use crate::output::error::{Failure, Outcome, report};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
@@ -27,6 +28,7 @@ pub struct Args {
     #[arg(long)]
     stream: bool,
     /// Remote directory
+    #[arg(value_parser = paths::remote())]
     path: String,
     /// Name of the earlier snapshot
     from: String,

@@ -1,5 +1,6 @@
 //! `dfs snapshot ls`: lists snapshots.
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::snapshot::shared::{available_listings, oldest_first};
@@ -25,6 +26,7 @@ pub struct Args {
     #[arg(short, long)]
     recursive: bool,
     /// Remote directory
+    #[arg(value_parser = paths::remote())]
     path: String,
 }
 

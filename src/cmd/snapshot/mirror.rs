@@ -1,5 +1,6 @@
 //! `dfs mirror`: copies a directory to another cluster, once or repeatedly.
 
+use crate::args::paths;
 use crate::args::transfer::RateFlag;
 use crate::output::error::{Failure, Outcome, report};
 use crate::snapshot::shared::{JobsFlag, show_snapshot};
@@ -34,7 +35,7 @@ dfs mirror --to site-b.dfs --every 5m --keep 288 /projects /projects";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Identity for the other cluster, as `dfs login` writes it
-    #[arg(long, value_name = "IDENTITY_FILE")]
+    #[arg(long, value_name = "IDENTITY_FILE", value_parser = paths::local())]
     to: PathBuf,
     /// Start a run at this interval until stopped, also after an outage; at least 1s
     #[arg(long, value_name = "DUR", value_parser = parse_duration, conflicts_with = "dry_run")]
@@ -54,10 +55,10 @@ pub struct Args {
     #[command(flatten)]
     rate: RateFlag,
     /// Remote directory in this cluster
-    #[arg(value_name = "SRC")]
+    #[arg(value_name = "SRC", value_parser = paths::remote())]
     source: String,
     /// Remote directory in the other cluster
-    #[arg(value_name = "DST")]
+    #[arg(value_name = "DST", value_parser = paths::remote())]
     target: String,
 }
 

@@ -1,5 +1,6 @@
 //! `dfs snapshot rm`: removes snapshots.
 
+use crate::args::paths;
 use crate::output::error::{Failure, Outcome};
 use crate::output::text::Count;
 use crate::snapshot::shared::{OpIdFlag, listings, oldest_first};
@@ -40,6 +41,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpIdFlag,
     /// Remote directory
+    #[arg(value_parser = paths::remote())]
     path: String,
     /// Names of its snapshots
     #[arg(value_name = "NAME", required_unless_present = "all")]

@@ -1,6 +1,7 @@
 //! `dfs snapshot rollback`: makes a directory like one of its snapshots.
 
 use crate::args::lock_token::LockFlag;
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::snapshot::shared::{JobsFlag, show_snapshot};
 use crate::support::confirm::ConfirmFlags;
@@ -33,6 +34,7 @@ pub struct Args {
     #[command(flatten)]
     lock: LockFlag,
     /// Remote directory
+    #[arg(value_parser = paths::remote())]
     path: String,
     /// Name of its snapshot
     name: String,

@@ -1,5 +1,6 @@
 //! `dfs snapshot schedule`: sets, lists and removes snapshot schedules.
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::snapshot::shared::{OpIdFlag, available_listings};
@@ -47,6 +48,7 @@ enum Verb {
         #[command(flatten)]
         op: OpIdFlag,
         /// Remote directory
+        #[arg(value_parser = paths::remote())]
         path: String,
     },
     /// List schedules, with their last and next snapshot
@@ -56,6 +58,7 @@ enum Verb {
         #[arg(short, long)]
         recursive: bool,
         /// Remote directory
+        #[arg(value_parser = paths::remote())]
         path: String,
     },
     /// Remove the schedules of a directory, and keep their snapshots
@@ -67,6 +70,7 @@ enum Verb {
         #[command(flatten)]
         op: OpIdFlag,
         /// Remote directory
+        #[arg(value_parser = paths::remote())]
         path: String,
     },
 }

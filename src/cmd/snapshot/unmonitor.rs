@@ -1,5 +1,6 @@
 //! `dfs snapshot unmonitor`: clears the recorded time of a directory's last backup or mirror.
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::snapshot::shared::OpIdFlag;
 use crate::support::context::Context;
@@ -20,6 +21,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpIdFlag,
     /// Remote directory
+    #[arg(value_parser = paths::remote())]
     path: String,
     /// Which age to stop reporting
     kind: KindArg,

@@ -7,6 +7,7 @@ use crate::output::error::{Outcome, print_note, replace_hint};
 use crate::output::stdout::Output;
 use crate::support::renewal::{Renewal, follow_data_dir};
 use dfs_backup::repository::Repository;
+use dfs_client::location::local_path;
 use dfs_client::{Client, ConnectOptions, FirstRead, InFlightChanges, LockToken, load_identity};
 use dfs_core::config::Config;
 use dfs_core::error::{Code, Error, Result};
@@ -49,6 +50,22 @@ pub fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
+/// Rejects a URL in a setting, as in its flag.
+fn ensure_local_paths(config: &Config) -> Result<()> {
+    let server = &config.server;
+    let paths = [
+        &config.client.identity,
+        &server.data,
+        &server.join_secret_file,
+        &server.gateway.tls_cert,
+        &server.gateway.tls_key,
+    ];
+    for path in paths.into_iter().flatten() {
+        local_path(path)?;
+    }
+    Ok(())
+}
+
 impl Context {
     /// Loads the settings and applies the global flags.
     ///
@@ -57,6 +74,7 @@ impl Context {
     pub fn new(globals: Globals, env: Env) -> Result<Context> {
         let mut config = Config::load(globals.config.as_deref(), &env_var)?;
         globals.apply(&mut config)?;
+        ensure_local_paths(&config)?;
         Ok(Context {
             globals,
             config,

@@ -1,5 +1,6 @@
 //! Reads join tokens and secret keys from where other users of the machine cannot see them.
 
+use crate::args::paths;
 use crate::args::sources::read_text;
 use crate::support::context::{Context, env_var};
 use dfs_core::error::{Error, Result};
@@ -15,7 +16,7 @@ pub struct TokenFlags {
     #[arg(long, value_name = "TOKEN")]
     token: Option<String>,
     /// Read the token from this file; `-` is standard input
-    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    #[arg(long, value_name = "FILE", conflicts_with = "token", value_parser = paths::local())]
     token_file: Option<PathBuf>,
 }
 

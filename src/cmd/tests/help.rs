@@ -1,6 +1,6 @@
 //! Tests of the help text, its examples, the suggestions and the manual pages.
 
-use super::{args, rejects};
+use super::{all_verbs, args, rejects};
 use crate::args::usage::SYNONYMS;
 use crate::cli::Cli;
 use crate::help::topics::{EXIT_STATUSES, GROUPS, examples, summary};
@@ -10,18 +10,6 @@ use clap::error::ErrorKind;
 use clap::{Command, CommandFactory, Parser};
 use dfs_core::error::Code;
 use std::collections::BTreeMap;
-
-/// Returns every verb and sub-verb with its full name, such as `node drain`.
-fn all_verbs() -> Vec<(String, Command)> {
-    let mut all = Vec::new();
-    for verb in Cli::command().get_subcommands() {
-        all.push((verb.get_name().to_owned(), verb.clone()));
-        for sub_verb in verb.get_subcommands() {
-            all.push((format!("{verb} {sub_verb}"), sub_verb.clone()));
-        }
-    }
-    all
-}
 
 fn help(line: &str) -> String {
     let dfs = terminal::with_layout(Cli::command());

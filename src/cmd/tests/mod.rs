@@ -2,6 +2,7 @@
 //! `help` tests the help and the manual pages, and `reference` keeps the reference current.
 
 mod help;
+mod paths;
 mod reference;
 
 use crate::args::usage::{UNIMPLEMENTED, first_not_utf8, usage_error, wants_json};
@@ -9,7 +10,7 @@ use crate::cli::Cli;
 use crate::process::report_and_exit_status;
 use crate::support::runtime::logging::{Log, init_logging};
 use crate::support::runtime::shutdown::interrupted;
-use clap::{CommandFactory, Parser};
+use clap::{Command, CommandFactory, Parser};
 use dfs_client::PendingChange;
 use dfs_core::error::{Code, Error};
 use dfs_core::types::DfsPath;
@@ -20,6 +21,19 @@ fn args(line: &str) -> Vec<OsString> {
         .chain(line.split_whitespace())
         .map(OsString::from)
         .collect()
+}
+
+/// Returns the verbs of all levels with their full names, such as `node drain`.
+fn all_verbs() -> Vec<(String, Command)> {
+    let mut all = Vec::new();
+    let mut parents = vec![(String::new(), Cli::command())];
+    while let Some((prefix, parent)) = parents.pop() {
+        for verb in parent.get_subcommands() {
+            all.push((format!("{prefix}{verb}"), verb.clone()));
+            parents.push((format!("{prefix}{verb} "), verb.clone()));
+        }
+    }
+    all
 }
 
 fn accepts(line: &str) -> Cli {

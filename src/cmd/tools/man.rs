@@ -1,5 +1,6 @@
 //! `dfs man`: writes the manual pages. Needs no cluster.
 
+use crate::args::paths;
 use crate::help::man;
 use crate::output::error::Outcome;
 use clap::Command;
@@ -16,7 +17,7 @@ man dfs-put";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Output directory; created if it does not exist
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = paths::local())]
     dir: PathBuf,
 }
 

@@ -29,7 +29,7 @@ macro_rules! transcripts {
     )*};
 }
 
-transcripts! { names files versions moves removal owners batch cluster snapshots }
+transcripts! { names files versions moves removal owners batch cluster snapshots urls }
 
 fn check(name: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))

@@ -7,6 +7,7 @@ mod directory;
 mod node;
 mod welcome;
 
+use crate::args::paths;
 use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
 use crate::support::runtime::signals::stop_signal;
@@ -50,7 +51,7 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=NAMES.len() as i64))]
     nodes: Option<u8>,
     /// Keep the data in this directory, which is new, empty or that of an earlier demo
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = paths::local())]
     data: Option<PathBuf>,
     /// How long a node that has exited stays down
     #[arg(long, value_name = "DUR", default_value = "20s", value_parser = parse_duration)]

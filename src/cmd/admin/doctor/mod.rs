@@ -6,6 +6,7 @@ mod finding;
 mod machine;
 mod survey;
 
+use crate::args::paths;
 use crate::output::error::{Failure, Outcome, print_note};
 use crate::support::context::{Context, env_var};
 use cluster::Visit;
@@ -43,7 +44,7 @@ dfs doctor --data /var/lib/dfs";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Also check this machine as a node with this data directory, which need not exist yet
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = paths::local())]
     data: Option<PathBuf>,
 }
 

@@ -5,6 +5,7 @@ mod first_start;
 mod gateways;
 mod systemd;
 
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::support::context::{Context, env_var};
 use crate::support::secret::TokenFlags;
@@ -56,12 +57,12 @@ dfs serve --data /tmp/dfs-test --listen 127.0.0.1:0";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Data directory of the node (default: ~/.local/share/dfs)
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = paths::local())]
     data: Option<PathBuf>,
     /// Store chunks in this directory instead of the data directory; repeat it for each disk. A
     /// restart without this flag keeps the directories. One that is left out of the list has its
     /// chunks moved to the others
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = paths::local())]
     chunks: Vec<PathBuf>,
     /// UDP address to listen on (default: `[::]:7440`, all interfaces with IPv4 and IPv6). An
     /// address without a port has port 7440, here and everywhere; port 0 picks a free port
@@ -99,10 +100,10 @@ pub struct Args {
     s3: Option<SocketAddr>,
     /// Serve --http and --s3 over TLS, with this certificate chain in PEM format. It is reloaded when
     /// it changes
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = paths::local())]
     tls_cert: Option<PathBuf>,
     /// Private key of --tls-cert, in PEM format
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = paths::local())]
     tls_key: Option<PathBuf>,
     /// Write the log as `text` (the default) or as `json`, one object per line
     #[arg(long, value_name = "FORMAT", value_parser = log_format)]

@@ -1,6 +1,7 @@
 //! `dfs restore`: commits the contents of an old version as a new version.
 
 use crate::args::globals::OpFlag;
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
@@ -25,7 +26,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpFlag,
     /// Remote file
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

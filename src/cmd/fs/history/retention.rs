@@ -1,6 +1,7 @@
 //! `dfs retention`: sets and shows the retention and the legal hold of a version.
 
 use crate::args::globals::{OpFlag, ReadFlag};
+use crate::args::paths;
 use crate::output::entry::lock_text;
 use crate::output::error::{Failure, Outcome, replace_hint};
 use crate::support::confirm::ConfirmFlags;
@@ -108,7 +109,7 @@ struct Target {
     #[arg(long, value_name = "N", value_parser = parse_version)]
     version: Option<FileVersion>,
     /// Remote file
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

@@ -1,6 +1,7 @@
 //! `dfs undelete`: restores a removed entry, or lists the entries that can be restored.
 
 use crate::args::globals::OpFlag;
+use crate::args::paths;
 use crate::output::error::{Failure, Outcome, print_note, replace_hint, report};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
@@ -42,7 +43,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpFlag,
     /// Path of the removed entry; with --list, the directory that it was in
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

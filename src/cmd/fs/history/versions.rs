@@ -1,6 +1,7 @@
 //! `dfs versions`: lists the current and archived versions of a file.
 
 use crate::args::globals::ReadFlag;
+use crate::args::paths;
 use crate::output::entry::lock_text;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
@@ -25,7 +26,7 @@ pub struct Args {
     #[command(flatten)]
     read: ReadFlag,
     /// Remote file
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

@@ -3,6 +3,7 @@
 mod by_owner;
 
 use crate::args::globals::ReadFlag;
+use crate::args::paths;
 use crate::output::error::{Denials, Failure, Outcome};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
@@ -48,7 +49,7 @@ pub struct Args {
     #[command(flatten)]
     read: ReadFlag,
     /// Remote directories, files or quoted patterns
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

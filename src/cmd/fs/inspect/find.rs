@@ -1,6 +1,7 @@
 //! `dfs find`: prints or counts the entries of a tree that match a `Filter`.
 
 use crate::args::globals::ReadFlag;
+use crate::args::paths;
 use crate::output::error::{Denials, Outcome};
 use crate::support::context::Context;
 use crate::support::listings::listing::Listing;
@@ -74,7 +75,7 @@ pub struct Args {
     #[command(flatten)]
     read: ReadFlag,
     /// Remote directory to search
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

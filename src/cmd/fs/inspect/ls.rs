@@ -2,6 +2,7 @@
 
 use crate::args::etag::{ensure_one_path, parse_dir_tag};
 use crate::args::globals::ReadFlag;
+use crate::args::paths;
 use crate::output::error::{Failure, Outcome};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
@@ -73,7 +74,7 @@ pub struct Args {
     #[command(flatten)]
     read: ReadFlag,
     /// Remote directories, files or quoted patterns
-    #[arg(value_name = "PATH", default_value = "/")]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

@@ -2,6 +2,7 @@
 
 use crate::args::etag::{ensure_one_path, parse_stat_tag};
 use crate::args::globals::ReadFlag;
+use crate::args::paths;
 use crate::output::entry::{Entry, lock_text};
 use crate::output::error::{Failure, Outcome, print_note, replace_hint};
 use crate::output::text::{Escaped, ModeString};
@@ -39,7 +40,7 @@ pub struct Args {
     #[arg(long, value_name = "VALIDATOR", value_parser = parse_stat_tag)]
     if_none_match: Option<StatTag>,
     /// Remote files, directories or quoted patterns
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

@@ -1,6 +1,7 @@
 //! `dfs tree`: walks a directory tree and renders it.
 
 use crate::args::globals::ReadFlag;
+use crate::args::paths;
 use crate::output::error::{Denials, Outcome};
 use crate::support::context::Context;
 use crate::support::listings::draw_tree::TreeRenderer;
@@ -26,7 +27,7 @@ pub struct Args {
     #[command(flatten)]
     read: ReadFlag,
     /// Remote directory
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

@@ -1,6 +1,7 @@
 //! `dfs batch`: parses a file of JSON operations and submits them as one atomic batch.
 
 use crate::args::globals::OpFlag;
+use crate::args::paths;
 use crate::args::sources::read_text;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::{Context, lock_tokens};
@@ -9,8 +10,7 @@ use dfs_client::{BatchError, BatchOp, PutOptions};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_json::ChangedJson;
 use dfs_json::batch::{Line, parse};
-use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Largest batch file: 8 MiB of content in base64, plus ample space for the JSON around it.
 const BATCH_FILE_BYTES_MAX: u64 = 64 << 20;
@@ -66,8 +66,8 @@ pub struct Args {
     #[command(flatten)]
     op: OpFlag,
     /// Local file with the operations, or `-` for standard input
-    #[arg(value_name = "FILE")]
-    file: OsString,
+    #[arg(value_name = "FILE", value_parser = paths::local())]
+    file: PathBuf,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -115,10 +115,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     Ok(())
 }
 
-fn read(file: &OsString) -> Result<String> {
-    let shown = Path::new(file).display();
-    let failed = |e| Error::io("read it", Path::new(file), &e);
-    let text = read_text(Path::new(file), BATCH_FILE_BYTES_MAX + 1).map_err(failed)?;
+fn read(file: &Path) -> Result<String> {
+    let shown = file.display();
+    let failed = |e| Error::io("read it", file, &e);
+    let text = read_text(file, BATCH_FILE_BYTES_MAX + 1).map_err(failed)?;
     if text.len() as u64 > BATCH_FILE_BYTES_MAX {
         let why = "the batch file is too large (at most 64 MiB)";
         let error = Error::usage(why).at(shown);

@@ -1,6 +1,7 @@
 //! `dfs ln`: creates a symbolic link.
 
 use crate::args::globals::OpFlag;
+use crate::args::paths;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
 use crate::support::operands::items::show_changed;
@@ -34,7 +35,7 @@ pub struct Args {
     #[arg(value_name = "TARGET")]
     target: OsString,
     /// Remote path of the new link
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = paths::remote())]
     path: String,
 }
 

@@ -1,6 +1,7 @@
 //! `dfs mkdir`: creates directories.
 
 use crate::args::globals::OpFlag;
+use crate::args::paths;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
 use crate::support::operands::changes::Sender;
@@ -29,7 +30,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpFlag,
     /// Remote directories to create
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

@@ -3,6 +3,7 @@
 use crate::args::etag::IfMatch;
 use crate::args::globals::OpFlag;
 use crate::args::operands;
+use crate::args::paths;
 use crate::output::error::{Failure, Outcome, print_note, replace_hint};
 use crate::support::context::Context;
 use crate::support::operands::changes::Sender;
@@ -64,7 +65,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpFlag,
     /// Remote source paths or quoted patterns, followed by the destination
-    #[arg(value_name = "SRC… DST", required = true)]
+    #[arg(value_name = "SRC… DST", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

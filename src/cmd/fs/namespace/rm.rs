@@ -2,6 +2,7 @@
 
 use crate::args::etag::IfMatch;
 use crate::args::globals::OpFlag;
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::output::text::Count;
 use crate::support::confirm::ConfirmFlags;
@@ -67,7 +68,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpFlag,
     /// Remote files, directories or quoted patterns
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

@@ -1,6 +1,7 @@
 //! `dfs rmdir`: removes empty directories.
 
 use crate::args::globals::OpFlag;
+use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::operands::changes::Sender;
@@ -19,7 +20,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpFlag,
     /// Remote directories
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

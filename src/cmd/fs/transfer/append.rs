@@ -1,6 +1,7 @@
 //! `dfs append`: adds a local file or standard input to the end of a file.
 
 use crate::args::globals::OpFlag;
+use crate::args::paths;
 use crate::args::transfer::{AckFlag, RateFlag};
 use crate::output::error::Outcome;
 use crate::support::context::Context;
@@ -32,10 +33,10 @@ pub struct Args {
     #[command(flatten)]
     op: OpFlag,
     /// Local file, or `-` for standard input
-    #[arg(value_name = "LOCAL")]
+    #[arg(value_name = "LOCAL", value_parser = paths::local())]
     local: PathBuf,
     /// Remote file
-    #[arg(value_name = "REMOTE")]
+    #[arg(value_name = "REMOTE", value_parser = paths::remote())]
     remote: String,
 }
 

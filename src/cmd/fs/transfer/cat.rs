@@ -1,6 +1,7 @@
 //! `dfs cat`: writes file contents, and nothing else, to standard output, even with `--json`.
 
 use crate::args::globals::{ContentFlags, ReadFlag};
+use crate::args::paths;
 use crate::args::transfer::RateFlag;
 use crate::output::error::{Failure, Outcome};
 use crate::support::context::Context;
@@ -44,7 +45,7 @@ pub struct Args {
     #[command(flatten)]
     read: ReadFlag,
     /// Remote files or quoted patterns, printed one after another
-    #[arg(value_name = "REMOTE", required = true)]
+    #[arg(value_name = "REMOTE", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

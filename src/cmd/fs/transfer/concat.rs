@@ -2,6 +2,7 @@
 
 use crate::args::globals::OpFlag;
 use crate::args::operands;
+use crate::args::paths;
 use crate::args::transfer::ConditionFlags;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
@@ -30,7 +31,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpFlag,
     /// Remote source files or quoted patterns, followed by the file to write
-    #[arg(value_name = "SRC… DST", required = true)]
+    #[arg(value_name = "SRC… DST", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

@@ -2,6 +2,7 @@
 
 use crate::args::globals::OpFlag;
 use crate::args::operands;
+use crate::args::paths;
 use crate::args::targets::{self, Plan, SourceOperand, Target};
 use crate::args::transfer::ConditionFlags;
 use crate::output::error::{Outcome, replace_hint};
@@ -47,7 +48,7 @@ pub struct Args {
     #[command(flatten)]
     op: OpFlag,
     /// Remote source paths or quoted patterns, followed by the destination
-    #[arg(value_name = "SRC… DST", required = true)]
+    #[arg(value_name = "SRC… DST", required = true, value_parser = paths::remote())]
     paths: Vec<String>,
 }
 

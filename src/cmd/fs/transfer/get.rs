@@ -11,13 +11,14 @@ use crate::support::operands::expand::{expand_all, first_to_read};
 use crate::support::operands::items::Items;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_get, show_tree, tree_outcome};
+use dfs_client::location::{local_path, remote_path};
 use dfs_client::names;
 use dfs_client::{Client, FirstRead, GetOptions};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind};
 use dfs_proto::EntryInfo;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const EXAMPLES: &str = "\
 # Download a file into the current directory
@@ -75,10 +76,10 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     }
     let options = options(&args, cx)?;
     let (paths, local) = operands::split(args.paths, "LOCAL")?;
-    let parse = |typed: &OsString| DfsPath::parse(&names::escape(typed));
+    let parse = |typed: &OsString| remote_path(&names::escape(typed));
     let paths = paths.iter().map(parse).collect::<Result<Vec<_>>>()?;
+    let local = local_path(local.as_ref())?;
     // With -r or -L, a stat comes first.
-    let local = PathBuf::from(local);
     let is_direct = !args.recursive && !options.follow_links;
     let first = first_to_read(&paths, options.level).filter(|_| is_direct);
     let open = first.map(|path| FirstRead::Open(path, options.version));

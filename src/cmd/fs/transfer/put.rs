@@ -11,6 +11,7 @@ use crate::support::operands::items::{Items, with_op_markers};
 use crate::support::operands::remote::{guess, make_dir, plan_for, probe, write_or_replay};
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_put, show_tree, tree_outcome};
+use dfs_client::location::{local_path, without_scheme};
 use dfs_client::names;
 use dfs_client::{Client, FirstRead, Input, PutOptions};
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -74,12 +75,14 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (locals, target) = operands::split(args.paths.clone(), "REMOTE")?;
-    let typed = &*names::escape(&target);
+    let target = names::escape(&target);
+    let typed = without_scheme(&target)?;
     let to = DfsPath::parse(typed)?;
     let count = locals.len();
     let mut options = options(&args, cx, count)?;
     let kind = |local: &Path| local_kind(local, args.recursive, args.tree.dereference);
-    let locals = locals.into_iter().map(PathBuf::from);
+    let locals = locals.iter().map(|local| local_path(local.as_ref()));
+    let locals = locals.collect::<Result<Vec<PathBuf>>>()?.into_iter();
     let locals: Vec<_> = locals.map(|local| (local.clone(), kind(&local))).collect();
     if let [(_, Err(error))] = &locals[..] {
         return Err(error.clone().into());

@@ -1,18 +1,17 @@
 //! `dfs sync`: makes a remote tree like a local one, or the reverse, or imports a bucket.
 
 use crate::args::lock_token::LockFlag;
-use crate::args::operands::prefixed_remote;
 use crate::args::transfer::RateFlag;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_import, show_sync, sync_outcome};
+use dfs_client::location::Location;
 use dfs_client::{Direction, Excludes, SyncOptions};
 use dfs_core::error::Error;
 use dfs_import::{Source, import_objects};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 
 const EXAMPLES: &str = "\
 # Upload what has changed in a directory
@@ -91,27 +90,26 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         bytes_per_second: args.rate.bwlimit,
         jobs: args.jobs.map_or(SyncOptions::default().jobs, usize::from),
     };
-    if let Some(location) = args.source.as_bytes().strip_prefix(b"s3://") {
-        return import(location, &args, &options, cx).await;
-    }
-    if args.target.as_bytes().starts_with(b"s3://") {
-        let error = Error::usage("only SRC can be in S3");
-        return Err(error
-            .hint("to export, use an S3 client such as rclone")
-            .into());
-    }
-    let (direction, local, remote) = match (
-        prefixed_remote(&args.source)?,
-        prefixed_remote(&args.target)?,
-    ) {
-        (None, Some(remote)) => (Direction::Push, &args.source, remote),
-        (Some(remote), None) => (Direction::Pull, &args.target, remote),
+    let source = Location::parse(&args.source)?;
+    let target = Location::parse(&args.target)?;
+    let (direction, local, remote) = match (source, target) {
+        (Location::Local(local), Location::Remote(remote)) => (Direction::Push, local, remote),
+        (Location::Remote(remote), Location::Local(local)) => (Direction::Pull, local, remote),
+        (Location::S3(location), target) => {
+            return import(&location, target, &args, &options, cx).await;
+        }
+        (_, Location::S3(_)) => {
+            let error = Error::usage("only SRC can be in S3");
+            return Err(error
+                .hint("to export, use an S3 client such as rclone")
+                .into());
+        }
         _ => {
             let error = Error::usage("exactly one of SRC and DST must be remote");
             return Err(error.hint("write the remote one as dfs:/PATH").into());
         }
     };
-    if local.is_empty() {
+    if local.as_os_str().is_empty() {
         let error = Error::usage("the local path is empty");
         return Err(error.hint("use . for the current directory").into());
     }
@@ -119,11 +117,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         Direction::Push => cx.connect_to_change(&args.lock, [&remote]).await?,
         Direction::Pull => cx.connect().await?,
     };
-    let local = Path::new(local);
     let bar = Bar::for_changes(cx, args.dry_run);
     let report = client
         .files()
-        .sync(local, &remote, direction, &options, &bar)
+        .sync(&local, &remote, direction, &options, &bar)
         .await;
     bar.finish()?;
     let report = report?;
@@ -131,12 +128,17 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     sync_outcome(&report)
 }
 
-async fn import(location: &[u8], args: &Args, options: &SyncOptions, cx: &Context) -> Outcome {
-    let Some(target) = prefixed_remote(&args.target)? else {
+async fn import(
+    location: &str,
+    target: Location,
+    args: &Args,
+    options: &SyncOptions,
+    cx: &Context,
+) -> Outcome {
+    let Location::Remote(target) = target else {
         let error = Error::usage("a source in S3 needs a remote DST");
         return Err(error.hint("write it as dfs:/PATH").into());
     };
-    let location = str::from_utf8(location).map_err(|_| Error::usage("SRC is not UTF-8"))?;
     let source = Source::new(cx.env.clone(), location, cx.timeout())?;
     let client = cx.connect_to_change(&args.lock, [&target]).await?;
     let bar = Bar::for_changes(cx, args.dry_run);

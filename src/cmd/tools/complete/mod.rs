@@ -17,6 +17,7 @@ mod operand;
 mod remote;
 
 use clap::Command;
+use dfs_client::location::{SCHEME, without_scheme};
 use line::{Candidate, Line};
 use operand::Side;
 use std::ffi::OsString;
@@ -99,12 +100,15 @@ fn complete(dfs: Command, line: &Line) -> Option<Vec<Candidate>> {
         None => ("", word.as_str()),
     };
     let side = operand::side(kind, value, operand::is_first(dfs, typed));
-    let (scheme, path) = match side {
-        Side::Local => return None,
-        Side::LocalElseRemote if has_local_match(value) => return None,
-        Side::RemoteWithScheme => value.split_at(operand::SCHEME.len()),
-        _ => ("", value),
+    if side == Side::Local || side == Side::LocalElseRemote && has_local_match(value) {
+        return None;
+    }
+    let path = match without_scheme(value) {
+        Ok(path) => path,
+        Err(_) if matches!(value.strip_prefix(SCHEME), Some("" | "//")) => "",
+        Err(_) => return Some(Vec::new()),
     };
+    let scheme = &value[..value.len() - path.len()];
     let paths = remote::paths(&line.words, path);
     if paths.is_empty() && side == Side::RemoteElseLocal {
         return None;

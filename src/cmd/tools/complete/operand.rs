@@ -3,10 +3,8 @@
 
 use clap::{Arg, Command};
 use clap_complete::{ArgValueCompleter, CompletionCandidate};
+use dfs_client::location::SCHEME;
 use std::ffi::OsStr;
-
-/// Marks the remote operand of `dfs sync`.
-pub const SCHEME: &str = "dfs:";
 
 /// What an argument takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,12 +20,14 @@ pub enum Kind {
 }
 
 /// The value names of the arguments that take paths.
-const KINDS: [(&str, Kind); 12] = [
+const KINDS: [(&str, Kind); 14] = [
     ("PATH", Kind::Remote),
+    ("ID|PATH", Kind::Remote),
     ("REMOTE", Kind::Remote),
     ("SRC… DST", Kind::Remote),
     ("LOCAL", Kind::Local),
     ("FILE", Kind::Local),
+    ("IDENTITY_FILE", Kind::Local),
     ("REPO", Kind::Local),
     ("DIR", Kind::Local),
     ("MOUNTPOINT", Kind::Local),
@@ -42,7 +42,6 @@ const KINDS: [(&str, Kind); 12] = [
 pub enum Side {
     Local,
     Remote,
-    RemoteWithScheme,
     /// The word may be the target or another source. The target's side is tried first.
     RemoteElseLocal,
     LocalElseRemote,
@@ -50,7 +49,7 @@ pub enum Side {
 
 /// Makes each argument that takes a path yield one candidate, which [`kind_of`] recognizes.
 pub fn mark_paths(command: Command) -> Command {
-    // These verbs write their remote SRC and DST without `dfs:`.
+    // These verbs take no local SRC or DST.
     let is_all_remote = matches!(command.get_name(), "mirror" | "clone");
     let mark = |arg: Arg| {
         let name = arg.get_value_names().and_then(<[_]>::first);
@@ -85,12 +84,14 @@ pub fn is_first(dfs: Command, words: &[String]) -> bool {
 
 pub fn side(kind: Kind, typed: &str, is_first: bool) -> Side {
     let is_absolute = typed.starts_with('/');
+    let is_url = typed.starts_with(SCHEME);
     match kind {
         Kind::Remote => Side::Remote,
+        Kind::Get | Kind::Sync if is_url => Side::Remote,
+        Kind::Put if is_url && !is_first => Side::Remote,
         Kind::Get if is_first => Side::Remote,
         Kind::Get if is_absolute => Side::LocalElseRemote,
         Kind::Put if !is_first && (is_absolute || typed.is_empty()) => Side::RemoteElseLocal,
-        Kind::Sync if typed.starts_with(SCHEME) => Side::RemoteWithScheme,
         Kind::Local | Kind::Get | Kind::Put | Kind::Sync => Side::Local,
     }
 }
