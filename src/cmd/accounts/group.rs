@@ -12,7 +12,7 @@ use dfs_core::types::Gid;
 use dfs_json::admin::GroupJson;
 use dfs_proto::GroupMembers;
 
-const ADD_EXAMPLES: &str = "\
+const CREATE_EXAMPLES: &str = "\
 # Add the group dev, and make ann a member
 dfs group add dev
 dfs user set ann --add-group dev";
@@ -25,7 +25,7 @@ const RM_EXAMPLES: &str = "\
 # Remove the group dev
 dfs group rm dev";
 
-/// Add, list or remove groups of users
+/// Create, list or remove groups of users
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -34,9 +34,9 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum Verb {
-    /// Add a group without members
-    #[command(after_help = ADD_EXAMPLES)]
-    Add {
+    /// Create a group without members
+    #[command(after_help = CREATE_EXAMPLES, alias = "add")]
+    Create {
         /// Name of the group
         name: String,
         /// Numeric group id below 1073741824. The group gets all files that have it (default: one
@@ -63,7 +63,7 @@ enum Verb {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     match args.verb {
-        Verb::Add { name, gid } => add(&client, name, gid.map(Gid), cx).await,
+        Verb::Create { name, gid } => add(&client, name, gid.map(Gid), cx).await,
         Verb::Ls => list(client.admin().call(admin::Groups).await?, cx),
         Verb::Rm { name, confirm } => remove(&client, &name, &confirm, cx).await,
     }

@@ -12,7 +12,7 @@ use dfs_core::types::{DfsPath, Uid};
 use dfs_json::admin::{AddedUserJson, ListedUserJson, UserJson};
 use dfs_proto::{NewUser, RateLimits, UserChange, UserInfo};
 
-const ADD_EXAMPLES: &str = "\
+const CREATE_EXAMPLES: &str = "\
 # Add bob with the directory /home/bob, and create a token for the login
 dfs user add bob --home
 dfs token create --user bob
@@ -35,7 +35,7 @@ const RM_EXAMPLES: &str = "\
 # Revoke the access of the user ann
 dfs user rm ann";
 
-/// Add, change, list or remove users
+/// Create, change, list or remove users
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -44,7 +44,8 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum Verb {
-    Add(Add),
+    #[command(alias = "add")]
+    Create(Create),
     Set(Set),
     /// List the users of the cluster
     #[command(after_help = LS_EXAMPLES)]
@@ -62,14 +63,14 @@ enum Verb {
     },
 }
 
-/// Add a user, with a home directory, a uid or groups
+/// Create a user, with a home directory, a uid or groups
 ///
 /// The user then logs in with a token from `dfs token create --user NAME`. Such a token also adds a
 /// user who does not exist yet, with an automatic uid and no home directory. The command is safe to
 /// repeat.
 #[derive(clap::Args)]
-#[command(after_help = ADD_EXAMPLES)]
-struct Add {
+#[command(after_help = CREATE_EXAMPLES)]
+struct Create {
     /// Name of the user
     name: String,
     /// Numeric user id that no user has ever had (default: the next from 1073741824 on)
@@ -113,7 +114,7 @@ struct Set {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     let done = match args.verb {
-        Verb::Add(args) => return add(args, &client, cx).await,
+        Verb::Create(args) => return add(args, &client, cx).await,
         Verb::Ls => return list(&client, cx).await,
         Verb::Set(args) => {
             let change = UserChange {
@@ -152,7 +153,7 @@ fn ensure_removable(users: &[UserInfo], name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-async fn add(args: Add, client: &Client, cx: &Context) -> Outcome {
+async fn add(args: Create, client: &Client, cx: &Context) -> Outcome {
     let name = args.name;
     let uid = args.uid.map(Uid);
     let groups = args.groups;

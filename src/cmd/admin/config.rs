@@ -10,7 +10,7 @@ use dfs_core::config::cluster::Setting;
 use dfs_core::types::Policy;
 use dfs_json::admin::{SettingRow, SettingsJson};
 
-const SHOW_EXAMPLES: &str = "\
+const GET_EXAMPLES: &str = "\
 # Show all settings, and where each value comes from
 dfs config show";
 
@@ -18,7 +18,7 @@ const SET_EXAMPLES: &str = "\
 # Wait ten minutes before the data of a stopped node is copied elsewhere
 dfs config set offline_after 10m";
 
-const UNSET_EXAMPLES: &str = "\
+const RM_EXAMPLES: &str = "\
 # Return to each node's own value, or to the default
 dfs config unset offline_after";
 
@@ -36,8 +36,8 @@ pub struct Args {
 #[derive(clap::Subcommand)]
 enum Verb {
     /// Show the values in effect, and where each comes from
-    #[command(after_help = SHOW_EXAMPLES)]
-    Show {
+    #[command(after_help = GET_EXAMPLES, alias = "show")]
+    Get {
         /// Show only this setting
         key: Option<String>,
     },
@@ -55,8 +55,8 @@ enum Verb {
         confirm: ConfirmFlags,
     },
     /// Remove the cluster's value of a setting
-    #[command(after_help = UNSET_EXAMPLES)]
-    Unset {
+    #[command(after_help = RM_EXAMPLES, alias = "unset")]
+    Rm {
         /// Name of the setting, as shown by `dfs config show`
         key: String,
         #[command(flatten)]
@@ -66,7 +66,7 @@ enum Verb {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
-        Verb::Show { key } => show(key.as_deref().map(Setting::named).transpose()?, cx).await,
+        Verb::Get { key } => show(key.as_deref().map(Setting::named).transpose()?, cx).await,
         Verb::Set {
             key,
             value,
@@ -75,7 +75,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             let setting = Setting::named(&key)?;
             change(setting, Some(setting.parse(&value)?), &confirm, cx).await
         }
-        Verb::Unset { key, confirm } => change(Setting::named(&key)?, None, &confirm, cx).await,
+        Verb::Rm { key, confirm } => change(Setting::named(&key)?, None, &confirm, cx).await,
     }
 }
 

@@ -35,7 +35,7 @@ enum Verb {
         /// The name of a bucket in /s3, s3://BUCKET, or the path of its directory
         bucket: String,
         /// Only count what is due; -v also names each key and version
-        #[arg(long)]
+        #[arg(short = 'n', long)]
         dry_run: bool,
     },
 }

@@ -38,7 +38,7 @@ const UNDRAIN_EXAMPLES: &str = "\
 # Return node 4 to service
 dfs node undrain 4";
 
-const REMOVE_EXAMPLES: &str = "\
+const RM_EXAMPLES: &str = "\
 # Remove node 4 after it has been drained
 dfs node remove 4
 
@@ -86,8 +86,8 @@ enum Verb {
         node: String,
     },
     /// Remove a node from the cluster permanently
-    #[command(after_help = REMOVE_EXAMPLES)]
-    Remove {
+    #[command(after_help = RM_EXAMPLES, alias = "remove")]
+    Rm {
         /// Id or name of the node, as shown by `dfs node ls`
         node: String,
         /// Remove the node even if it was not drained; data that only this node holds is lost
@@ -123,7 +123,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             wait,
             confirm,
         } => return drain(resolve(client, node).await?, wait, &confirm, client, cx).await,
-        Verb::Remove {
+        Verb::Rm {
             node,
             force,
             confirm,

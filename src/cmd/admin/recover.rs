@@ -50,7 +50,7 @@ pub struct Args {
     #[arg(long, conflicts_with = "dry_run")]
     finish: bool,
     /// Show what would be done and what may be lost, and change nothing
-    #[arg(long)]
+    #[arg(short = 'n', long)]
     dry_run: bool,
     /// Confirm that the lost nodes are off and that the loss is accepted, without being asked
     #[arg(short, long)]

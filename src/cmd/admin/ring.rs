@@ -11,7 +11,7 @@ use dfs_json::admin::{LocatedChunkJson, RingJson, RingPlanJson};
 use dfs_proto::{ChunkLocation, PlanInfo, RingInfo, ShareInfo};
 use dfs_ring::weight_of;
 
-const SHOW_EXAMPLES: &str = "\
+const GET_EXAMPLES: &str = "\
 # Compare each node's share of the chunks with its fair share
 dfs ring show";
 
@@ -33,8 +33,8 @@ pub struct Args {
 #[derive(clap::Subcommand)]
 enum Verb {
     /// Show each node's share of all chunks
-    #[command(after_help = SHOW_EXAMPLES)]
-    Show,
+    #[command(after_help = GET_EXAMPLES, alias = "show")]
+    Get,
     /// Show which nodes hold a file's chunks (first page of extents only)
     ///
     /// For an erasure code, nodes are listed in the order of the fragments: `-` stands for none,
@@ -59,7 +59,7 @@ enum Verb {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
-        Verb::Show => show(cx, &cx.connect().await?.admin().call(admin::Ring).await?),
+        Verb::Get => show(cx, &cx.connect().await?.admin().call(admin::Ring).await?),
         Verb::Locate { path } => {
             let path = DfsPath::parse(&path)?;
             show_chunk_locations(cx, &cx.connect().await?.admin().locate_chunks(&path).await?)

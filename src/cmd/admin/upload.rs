@@ -23,7 +23,7 @@ dfs upload ls
 # List those to one bucket
 dfs upload ls /s3/backups";
 
-const ABORT_EXAMPLES: &str = "\
+const RM_EXAMPLES: &str = "\
 # Abort the uploads to one file
 dfs upload abort /data/big.iso
 
@@ -50,15 +50,16 @@ enum Verb {
         #[arg(default_value = "/", value_parser = paths::remote())]
         path: String,
     },
-    Abort(Abort),
+    #[command(alias = "abort")]
+    Rm(Rm),
 }
 
 /// Abort uploads, so that garbage collection frees their space
 ///
 /// A client that is still writing fails, and its file is not changed.
 #[derive(clap::Args)]
-#[command(after_help = ABORT_EXAMPLES)]
-struct Abort {
+#[command(after_help = RM_EXAMPLES)]
+struct Rm {
     /// An id that `dfs upload ls` shows, or a path for all uploads to it or below it
     #[arg(value_name = "ID|PATH", required_unless_present = "older")]
     #[arg(value_parser = paths::remote())]
@@ -106,7 +107,7 @@ impl Target {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = match args.verb {
         Verb::Ls { path } => DfsPath::parse(&path)?,
-        Verb::Abort(args) => return abort(args, cx).await,
+        Verb::Rm(args) => return abort(args, cx).await,
     };
     let client = cx.connect().await?;
     let uploads = client.admin().unfinished_uploads(&path).await?;
@@ -118,7 +119,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
 }
 
-async fn abort(args: Abort, cx: &Context) -> Outcome {
+async fn abort(args: Rm, cx: &Context) -> Outcome {
     let targets = args.targets.iter().map(|text| Target::parse(text));
     let targets = targets.collect::<Result<Vec<_>>>()?;
     let client = cx.connect().await?;

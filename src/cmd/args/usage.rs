@@ -10,7 +10,7 @@ use std::ffi::OsString;
 pub const UNIMPLEMENTED: &[&str] = &[
     "gc --op-id",
     "node drain --op-id",
-    "node remove --op-id",
+    "node rm --op-id",
     "node undrain --op-id",
     "node weight --op-id",
     "shard merge --op-id",
@@ -39,27 +39,28 @@ pub const SYNONYMS: &[(&[&str], &str)] = &[
     (&["revert", "rollback"], "restore"),
     (&["undo", "trash"], "undelete"),
     (&["start", "server", "init", "join"], "serve"),
-    (&["user create", "useradd", "adduser"], "user add"),
+    (&["useradd", "adduser"], "user create"),
     (&["health"], "status"),
     (&["check", "verify"], "fsck"),
     (&["purge"], "gc"),
     (&["flock"], "lock"),
     (&["fuse"], "mount"),
     (&["nodes", "node list"], "node ls"),
-    (&["node rm", "node delete"], "node remove"),
+    (&["node delete"], "node rm"),
     (&["node add", "node join", "token add"], "token create"),
     (&["shards", "shard list"], "shard ls"),
     (&["users", "user list"], "user ls"),
     (&["user remove", "user delete"], "user rm"),
     (&["usermod", "user modify"], "user set"),
     (&["id"], "whoami"),
-    (&["groupadd", "group create"], "group add"),
+    (&["groupadd"], "group create"),
     (&["groups", "group list"], "group ls"),
     (&["key add"], "key create"),
     (&["keys", "key list"], "key ls"),
     (&["key remove", "key delete", "key revoke"], "key rm"),
     (&["tokens", "token list"], "token ls"),
-    (&["ring ls", "ring list", "ring status"], "ring show"),
+    (&["ring ls", "ring list", "ring status"], "ring get"),
+    (&["config ls", "config list"], "config get"),
     (&["version"], "--version"),
 ];
 
@@ -120,8 +121,7 @@ pub fn usage_error(error: &clap::Error) -> Error {
         return Error::usage(message).hint("run `fusermount3 -u MOUNTPOINT`, or `umount` as root");
     }
     if typed.starts_with("upload ") && error.kind() == ErrorKind::InvalidSubcommand {
-        return Error::usage(message)
-            .hint("use `upload ls` or `upload abort`; `put` uploads files");
+        return Error::usage(message).hint("use `upload ls` or `upload rm`; `put` uploads files");
     }
     let synonym = SYNONYMS.iter().find(|(names, _)| names.contains(&&*typed));
     let synonym = synonym.map(|(_, verb)| format!("did you mean `{verb}`?"));

@@ -45,8 +45,8 @@ pub struct Args {
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1_000))]
     keep: u16,
     /// Take a snapshot of a changed or foreign DST, and overwrite it; only in the first run
-    #[arg(long)]
-    force: bool,
+    #[arg(long, alias = "force")]
+    overwrite: bool,
     /// Print the changes, but make none
     #[arg(short = 'n', long)]
     dry_run: bool,
@@ -105,7 +105,7 @@ async fn run_once(args: &mut Args, cx: &Context, clients: &mut Option<[Client; 2
     };
     let mut options = MirrorOptions {
         keep: args.keep.into(),
-        force: args.force,
+        force: args.overwrite,
         apply: args.jobs.options(cx, args.dry_run),
     };
     options.apply.bytes_per_second = args.rate.bwlimit;
@@ -117,7 +117,7 @@ async fn run_once(args: &mut Args, cx: &Context, clients: &mut Option<[Client; 2
     bar.finish()?;
     let run = run?;
     // A later change of the target may be the work done after a failover.
-    args.force = false;
+    args.overwrite = false;
     if cx.json() {
         cx.out.json(&MirrorJson::new(&run))?;
     } else {

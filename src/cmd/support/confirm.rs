@@ -15,7 +15,7 @@ pub struct ConfirmFlags {
     #[arg(short, long)]
     yes: bool,
     /// Show what would be done, and change nothing
-    #[arg(long)]
+    #[arg(short = 'n', long)]
     pub dry_run: bool,
 }
 

@@ -1,9 +1,11 @@
 //! Tests of the whole command line: accepted and rejected arguments, error texts, exit statuses.
 //! `help` tests the help and the manual pages, and `reference` keeps the reference current.
+//! `paths` and `spellings` check the rules that hold for all verbs.
 
 mod help;
 mod paths;
 mod reference;
+mod spellings;
 
 use crate::args::usage::{UNIMPLEMENTED, first_not_utf8, usage_error, wants_json};
 use crate::cli::Cli;
@@ -50,77 +52,6 @@ fn rejects(line: &str) -> Error {
 #[test]
 fn the_clap_definition_is_consistent() {
     Cli::command().debug_assert();
-}
-
-#[test]
-fn every_documented_form_is_accepted() {
-    for line in [
-        "serve --data d --listen 127.0.0.1:0 --advertise h:1 --zone z --rack r --capacity 10GiB",
-        "serve --config f --json",
-        "mkdir -p --mode 755 /a /b",
-        "ls -l -R -h --limit 5 --stream /",
-        "ls --sort size /",
-        "ls --sort time --read stale /",
-        "ls -R -l --sort size /",
-        "ls --after x --read bounded:5s /",
-        "put a /b",
-        "put -r --if-absent -j 4 a b /c",
-        "put --if-match 3-17 - /c",
-        "put --overwrite --op-id x a /c",
-        "get -r -j 2 -f /a .",
-        "get --version 3 --range 0-99 /a -",
-        "cat --version 1 --range 5- /a /b",
-        "rm -r -f /a /b",
-        "rm --if-match 3-17 /a",
-        "rm -r --if-match 3-17 /a",
-        "rm --purge /a",
-        "rmdir /a /b",
-        "mv -T --if-match 3-17 /a /b",
-        "mv --exchange /a /b",
-        "ln -s ../b /a",
-        "ls",
-        "ls /a /b",
-        "xattr ls /a",
-        "xattr get /a user.b",
-        "xattr set /a user.b value --op-id x",
-        "xattr rm /a user.b",
-        "policy get /a",
-        "policy set /a --keep-versions 3 --keep-for 1h --max-versions 9 --trash-for 0s",
-        "policy set /a --chunk-size 1MiB --inline-size 0 --reset",
-        "chmod -R u+x,go-w /a",
-        "chmod -x /a",
-        "chown -R 1000:1000 /a",
-        "find / --type l",
-        "mv --if-absent /a /b /c",
-        "mv --overwrite /a /b",
-        "cp -r /a /b /c",
-        "stat /a /b",
-        "tree -L 2 /a",
-        "du -h /a /b",
-        "find / --name *.txt --newer 24h --older 1h --size +10MiB --owner u --type f --stream",
-        "find / --size -10MiB --type d",
-        "versions /a",
-        "restore /a --version 2",
-        "undelete --list /a",
-        "undelete /a --op-id x",
-        "chmod 0644 /a /b",
-        "chown u:g /a /b",
-        "status",
-        "fsck",
-        "fsck /a --quick",
-        "gc --now",
-        "token create --client",
-        "token create --client --user u --group g --admin --ttl 2h",
-        "token create --user u --group g --admin",
-        "token create --node --ttl 1h",
-        "op status 00-1-2",
-        "completions bash",
-        "man out",
-        "--cluster a:1,b:2 --identity f --config c --json -q -v -v --no-progress --timeout 5s ls /",
-        "ls / --json --timeout 500ms",
-    ] {
-        accepts(line);
-    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// How long running clients get for their renewal before the old CA is retired: three attempts.
 const RENEWAL_TIME: Duration = CLIENT_POLL_INTERVAL.saturating_mul(3);
 
-const SHOW_EXAMPLES: &str = "\
+const GET_EXAMPLES: &str = "\
 # Show the CAs, and the nodes and users that a rotation waits for
 dfs ca show";
 
@@ -42,8 +42,8 @@ pub struct Args {
 #[derive(clap::Subcommand)]
 enum Verb {
     /// Show the trusted CAs and the progress of a rotation
-    #[command(after_help = SHOW_EXAMPLES)]
-    Show,
+    #[command(after_help = GET_EXAMPLES, alias = "show")]
+    Get,
     Rotate(Rotate),
 }
 

@@ -45,7 +45,7 @@ pub struct Args {
     #[arg(short, long)]
     long: bool,
     /// List subdirectories recursively, with paths relative to PATH
-    #[arg(short = 'R', long)]
+    #[arg(short, short_alias = 'R', long)]
     recursive: bool,
     /// Print human-readable sizes, such as 1.5GiB
     #[arg(short = 'h', long)]
@@ -54,7 +54,7 @@ pub struct Args {
     #[arg(long, value_enum, default_value_t = Sort::Name)]
     sort: Sort,
     /// List at most N entries of each path. With --json, `truncated` tells whether there are more;
-    /// in name order without -R, `next` is the name to pass to --after
+    /// in name order without -r, `next` is the name to pass to --after
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
     /// Start the listing after this name

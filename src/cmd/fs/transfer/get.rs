@@ -56,8 +56,8 @@ pub struct Args {
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
     /// Replace existing local files and links
-    #[arg(short, long)]
-    force: bool,
+    #[arg(long, alias = "force", short_alias = 'f')]
+    overwrite: bool,
     #[command(flatten)]
     rate: RateFlag,
     #[command(flatten)]
@@ -194,7 +194,7 @@ fn options(args: &Args, cx: &Context) -> Result<GetOptions> {
     Ok(GetOptions {
         version: args.content.version,
         range: args.content.half_open(),
-        force: args.force,
+        force: args.overwrite,
         archive: args.tree.archive,
         follow_links: args.tree.dereference,
         excludes: args.tree.excludes()?,
