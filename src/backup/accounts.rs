@@ -79,12 +79,7 @@ pub fn restore_accounts<'a>(
     manifest: &'a Manifest,
 ) -> BoxFuture<'a, Result<Vec<Error>>> {
     Box::pin(async move {
-        let Some(wanted) = &manifest.accounts else {
-            let error = Error::usage(
-                "the backup has no accounts (only an administrator's backup of / has)",
-            );
-            return Err(error.hint("leave out --accounts"));
-        };
+        let wanted = accounts_of(manifest)?;
         let present = read_accounts(client).await?;
         ensure_compatible(wanted, &present)?;
         restore_groups(client, wanted, &present).await?;
@@ -125,6 +120,69 @@ pub async fn restore_user_quotas(client: &Client, manifest: &Manifest) -> Result
     Ok(())
 }
 
+/// Returns what [`restore_accounts`] and [`restore_user_quotas`] would change, such as "create user
+/// ann". Fails like the former, but cannot tell which automatic gids removed groups have used up.
+pub fn planned_account_changes<'a>(
+    client: &'a Client,
+    manifest: &'a Manifest,
+) -> BoxFuture<'a, Result<Vec<String>>> {
+    Box::pin(async move {
+        let wanted = accounts_of(manifest)?;
+        let present = read_accounts(client).await?;
+        ensure_compatible(wanted, &present)?;
+        Ok(describe_changes(wanted, &present))
+    })
+}
+
+fn accounts_of(manifest: &Manifest) -> Result<&BackupAccounts> {
+    manifest.accounts.as_ref().ok_or_else(|| {
+        Error::usage("the backup has no accounts (only an administrator's backup of / has)")
+            .hint("leave out --accounts")
+    })
+}
+
+fn describe_changes(wanted: &BackupAccounts, present: &BackupAccounts) -> Vec<String> {
+    let mut changes = Vec::new();
+    for group in missing_groups(wanted, present) {
+        changes.push(format!("create group {}", group.name));
+    }
+    for user in &wanted.users {
+        // A restore neither grants nor revokes an administrator's rights.
+        let restored = |admin| BackupUser {
+            admin,
+            ..user.clone()
+        };
+        let action = match present.users.iter().find(|other| other.uid == user.uid) {
+            None if user.removed => "reserve the id of removed",
+            None => "create",
+            Some(other) if other.removed || *other == restored(other.admin) => continue,
+            Some(_) if !user.removed => "update",
+            Some(other) if other.admin => continue,
+            Some(_) => "remove",
+        };
+        changes.push(format!("{action} user {}", user.name));
+    }
+    for (name, value) in &wanted.settings {
+        if present.settings.get(name) != Some(value) {
+            changes.push(format!("set {name} to {value}"));
+        }
+    }
+    for (name, quota) in &wanted.quotas {
+        if present.quotas.get(name) != Some(quota) {
+            changes.push(format!("set the quota of user {name}"));
+        }
+    }
+    changes
+}
+
+/// Returns the groups to create, in the order of their ids.
+fn missing_groups(wanted: &BackupAccounts, present: &BackupAccounts) -> Vec<BackupGroup> {
+    let mut missing = wanted.groups.clone();
+    missing.retain(|group| !present.groups.contains(group) && group.name != PLACEHOLDER_GROUP);
+    missing.sort_by_key(|group| group.gid);
+    missing
+}
+
 /// Checks that each name and id of the backup is either unused, or used for the same account.
 fn ensure_compatible(wanted: &BackupAccounts, present: &BackupAccounts) -> Result<()> {
     fn ids(accounts: &BackupAccounts) -> impl Iterator<Item = (&'static str, &str, u32)> {
@@ -158,9 +216,6 @@ async fn restore_groups(
     wanted: &BackupAccounts,
     present: &BackupAccounts,
 ) -> Result<()> {
-    let mut missing = wanted.groups.clone();
-    missing.retain(|group| !present.groups.contains(group) && group.name != PLACEHOLDER_GROUP);
-    missing.sort_by_key(|group| group.gid);
     let mut last_gid = AUTOMATIC_ID_MIN - 1;
     // It stays until the next gid is taken, so that a repeated run finds the end of the sequence.
     let mut placeholder = None;
@@ -170,7 +225,7 @@ async fn restore_groups(
             placeholder = Some(group.gid);
         }
     }
-    for BackupGroup { name, gid } in missing {
+    for BackupGroup { name, gid } in missing_groups(wanted, present) {
         if gid.0 < AUTOMATIC_ID_MIN {
             add_group(client, &name, Some(gid)).await?;
             continue;

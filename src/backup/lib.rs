@@ -18,7 +18,7 @@ pub mod repository;
 mod restore;
 mod storage;
 
-pub use accounts::{restore_accounts, restore_user_quotas};
+pub use accounts::{planned_account_changes, restore_accounts, restore_user_quotas};
 pub use create::{CreateOptions, CreateReport, create_backup};
 pub use restore::RestoreSource;
 pub use storage::S3Bucket;

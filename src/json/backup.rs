@@ -3,8 +3,18 @@
 
 use crate::entry::octal;
 use crate::timestamp::time;
+use crate::transfer::SyncJson;
 use dfs_core::types::{DfsPath, Kind, WallTime};
 use serde::Serialize;
+
+/// What a restore would do.
+#[derive(Serialize)]
+pub struct RestoreDryRunJson<'a> {
+    #[serde(flatten)]
+    pub sync: SyncJson<'a>,
+    /// The changes of users, groups and settings, such as "create user ann".
+    pub accounts: &'a [String],
+}
 
 /// One backup.
 #[derive(Serialize)]

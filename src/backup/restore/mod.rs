@@ -6,11 +6,11 @@ mod tests;
 mod walk;
 
 use crate::repository::{Backup, Repository};
-use dfs_client::names;
 use dfs_client::{
     Accounts, Client, ImportContent, ImportEntry, ImportOptions, ImportTree, OpIds, Progress,
     TreeReport,
 };
+use dfs_client::{SyncProgress, SyncReport, names};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, DfsPath, Kind, Name, ReadLevel};
 use dfs_env::Env;
@@ -106,7 +106,7 @@ impl RestoreSource {
         let target = target.to_owned();
         Box::pin(async move {
             let file_name = self.file_name;
-            let prepare = move || prepare_local(target, file_name, into_dir);
+            let prepare = move || make_parent(local_target(target, file_name, into_dir));
             let target = self.env.run_blocking(prepare).await?;
             progress.expect(0, self.bytes);
             self.tree
@@ -119,23 +119,15 @@ impl RestoreSource {
     pub fn write_to_cluster<'a>(
         self,
         client: &'a Client,
-        mut target: DfsPath,
+        target: DfsPath,
         into_dir: bool,
         progress: &'a dyn Progress,
     ) -> BoxFuture<'a, Result<TreeReport>> {
         Box::pin(async move {
-            let existing = match client.fs().stat(&target, ReadLevel::Linearizable).await {
-                Err(error) if error.code == Code::NotFound => None,
-                stat => Some(stat?.kind()),
-            };
-            if let Some(name) = &self.file_name
-                && (into_dir || existing == Some(Kind::Dir))
-            {
-                target = target.join(name)?;
-            }
+            let (target, exists) = remote_target(client, target, self.file_name, into_dir).await?;
             if let Some(parent) = target.parent()
                 && !parent.is_root()
-                && existing.is_none()
+                && !exists
             {
                 client
                     .fs()
@@ -148,6 +140,38 @@ impl RestoreSource {
                 .import(self.tree, &target, self.options, progress)
                 .await
         })
+    }
+
+    /// Reports what [`write_local`](Self::write_local) would do.
+    pub async fn dry_run_local(
+        self,
+        target: &Path,
+        into_dir: bool,
+        progress: &dyn SyncProgress,
+    ) -> Result<SyncReport> {
+        let target = target.to_owned();
+        let file_name = self.file_name;
+        let find = move || local_target(target, file_name, into_dir);
+        let target = self.env.run_blocking(find).await;
+        progress.expect(0, self.bytes);
+        self.tree
+            .dry_run_local(&self.env, &target, self.options, progress)
+            .await
+    }
+
+    /// Reports what [`write_to_cluster`](Self::write_to_cluster) would do.
+    pub async fn dry_run_in_cluster(
+        self,
+        client: &Client,
+        target: DfsPath,
+        into_dir: bool,
+        progress: &dyn SyncProgress,
+    ) -> Result<SyncReport> {
+        let (target, _) = remote_target(client, target, self.file_name, into_dir).await?;
+        progress.expect(0, self.bytes);
+        self.tree
+            .dry_run_in_cluster(client, &target, self.options, progress)
+            .await
     }
 
     /// Writes the content of a regular file to `to`.
@@ -177,13 +201,37 @@ fn is_of_bucket(entry: &ImportEntry, root: &[Name], buckets: &DfsPath) -> bool {
     }
 }
 
-/// Returns the final local path, and creates its parent. Blocking.
-fn prepare_local(mut target: PathBuf, file_name: Option<Name>, into_dir: bool) -> Result<PathBuf> {
+/// Returns the final path in the cluster, and whether `target` exists.
+async fn remote_target(
+    client: &Client,
+    mut target: DfsPath,
+    file_name: Option<Name>,
+    into_dir: bool,
+) -> Result<(DfsPath, bool)> {
+    let existing = match client.fs().stat(&target, ReadLevel::Linearizable).await {
+        Err(error) if error.code == Code::NotFound => None,
+        stat => Some(stat?.kind()),
+    };
+    if let Some(name) = file_name
+        && (into_dir || existing == Some(Kind::Dir))
+    {
+        target = target.join(&name)?;
+    }
+    Ok((target, existing.is_some()))
+}
+
+/// Returns the final local path. Blocking.
+fn local_target(mut target: PathBuf, file_name: Option<Name>, into_dir: bool) -> PathBuf {
     if let Some(name) = file_name
         && (into_dir || target.symlink_metadata().is_ok_and(|meta| meta.is_dir()))
     {
         target.push(names::to_local(name.as_str()));
     }
+    target
+}
+
+/// Creates the directories above a local path, and returns the path. Blocking.
+fn make_parent(target: PathBuf) -> Result<PathBuf> {
     if let Some(parent) = target.parent() {
         let created = std::fs::create_dir_all(parent);
         created.map_err(|error| Error::io("make the directory", parent, &error))?;

@@ -59,9 +59,7 @@ impl Entry {
         file: &ExpectedFile<'_>,
         attributes: &Attributes,
     ) -> Result<Option<NotKept>> {
-        // Many file systems store less than nanoseconds.
-        let has_mtime = |stat: &Stat| stat.st_mtime == file.mtime.seconds();
-        let Some(stat) = self.stat()?.filter(has_mtime) else {
+        let Some(stat) = self.stat_if_modified_at(file.mtime)? else {
             return Ok(None);
         };
         if let Some(special) = file.special {
@@ -74,6 +72,22 @@ impl Entry {
         };
         let applied = attributes.apply(Inode::Open(&open), 0).map(Some);
         applied.map_err(|e| self.error("set the attributes", e))
+    }
+
+    /// Returns whether [`keep_if`](Self::keep_if) would keep this file, and changes nothing.
+    pub(crate) fn is_copy(&self, file: &ExpectedFile<'_>) -> Result<bool> {
+        let stat = self.stat_if_modified_at(file.mtime)?;
+        Ok(stat.is_some_and(|stat| match file.special {
+            Some(special) => self.is_special(&stat, special),
+            None => self
+                .open_regular(&stat, file.size)
+                .is_some_and(|open| (file.has_content)(&open)),
+        }))
+    }
+
+    fn stat_if_modified_at(&self, mtime: Timestamp) -> Result<Option<Stat>> {
+        // Many file systems store less than nanoseconds.
+        Ok(self.stat()?.filter(|stat| stat.st_mtime == mtime.seconds()))
     }
 
     fn is_special(&self, stat: &Stat, special: &Special) -> bool {

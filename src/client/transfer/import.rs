@@ -110,6 +110,13 @@ pub struct ImportOptions {
 }
 
 impl ImportEntry {
+    /// Returns its path in a copy of the tree at `root`.
+    pub(crate) fn path_below(&self, root: &DfsPath) -> Result<DfsPath> {
+        self.path
+            .names()
+            .try_fold(root.clone(), |dir, name| dir.join(&name))
+    }
+
     pub(crate) fn kind(&self) -> Kind {
         match &self.content {
             ImportContent::Dir(..) => Kind::Dir,

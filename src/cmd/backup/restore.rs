@@ -6,20 +6,23 @@ use crate::args::transfer::RateFlag;
 use crate::backup::repository::KeyFlag;
 use crate::fs::transfer::cat::PipeWatcher;
 use crate::output::error::{Failure, Outcome, print_note};
-use crate::output::text::Count;
+use crate::output::text::{Count, Escaped};
 use crate::support::context::Context;
 use crate::support::progress::Bar;
-use crate::support::transfer::{show_tree, tree_outcome};
+use crate::support::transfer::{show_sync, show_tree, sync_outcome, tree_outcome};
 use dfs_backup::RestoreSource;
+use dfs_backup::format::Manifest;
 use dfs_client::location::Location;
 use dfs_client::{ImportOptions, Progress};
 use dfs_core::error::Error;
 use dfs_core::types::DfsPath;
 use dfs_gateway_server::bucket::DIRECTORY_DEFAULT;
+use dfs_json::SyncJson;
+use dfs_json::backup::RestoreDryRunJson;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const EXAMPLES: &str = "\
 # Restore one file into the current directory; this needs no cluster
@@ -27,6 +30,9 @@ dfs backup restore --path /home/ann/notes.txt /mnt/backups latest .
 
 # Put a directory of an older backup back into the cluster
 dfs backup restore -a --overwrite --path /www /mnt/backups 3fa9 dfs:/www
+
+# See what a restore would copy, and which files differ from the backup
+dfs backup restore -n /mnt/backups latest dfs:/
 
 # Restore everything into a new cluster
 dfs backup restore -a --accounts s3://backups/dfs latest dfs:/";
@@ -61,6 +67,9 @@ pub struct Args {
     /// Replace files that differ from the backup
     #[arg(long)]
     overwrite: bool,
+    /// Print what would be restored or is in conflict, and change nothing
+    #[arg(short = 'n', long)]
+    dry_run: bool,
     /// Number of files, or batches of small files, to write in parallel
     #[arg(short, long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
@@ -78,26 +87,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let remote = match Location::parse(&args.target)? {
-        Location::Local(_) => None,
-        Location::Remote(path) => Some(path),
-        Location::S3(_) => {
-            let url = args.target.display();
-            let hint = format!("give dfs:/PATH, or a local path such as ./{url}");
-            let error = Error::usage("a restore cannot write to S3");
-            return Err(error.at(url).hint(hint).into());
-        }
-    };
-    if args.target.is_empty() {
-        return Err(Error::usage("DST is empty")
-            .hint("use . for the current directory")
-            .into());
-    }
-    if args.accounts && remote.is_none() {
-        return Err(Error::usage("--accounts needs a cluster")
-            .hint("write DST as dfs:/PATH")
-            .into());
-    }
+    let remote = remote_target(&args)?;
     let subpath = DfsPath::parse(&format!("/{}", args.path.as_deref().unwrap_or_default()))?;
     let options = ImportOptions {
         archive: args.archive,
@@ -106,8 +96,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         bytes_per_second: args.rate.bwlimit,
         jobs: args.jobs.into(),
     };
-    cx.interrupt_hint
-        .get_or_init(|| "run the same command again to finish the restore");
+    if !args.dry_run {
+        cx.interrupt_hint
+            .get_or_init(|| "run the same command again to finish the restore");
+    }
     let repository = args.key.repository(cx, &args.repo, None).await?;
     let backup = repository.find_backup(&args.id).await?;
     let mut source = RestoreSource::open(&repository, &backup, subpath, options).await?;
@@ -125,6 +117,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let has_buckets = remote
         .as_ref()
         .map(|target| source.detect_buckets(&backup, target, buckets));
+    if args.dry_run {
+        let outcome = dry_run(&args, remote, source, &backup.manifest, cx).await;
+        warn_of_buckets(has_buckets.as_deref());
+        return outcome;
+    }
     let into_dir = args.target.as_bytes().ends_with(b"/");
     let bar = Bar::new(cx, false);
     let mut rejected_settings = Vec::new();
@@ -151,22 +148,100 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             .await
     };
     bar.finish()?;
-    // Also with `--quiet` and after a failure, because the objects may now be open to more users.
-    if has_buckets.is_some_and(|found| found.load(Ordering::Relaxed)) {
-        print_note(BUCKETS_WARNING);
-    }
+    warn_of_buckets(has_buckets.as_deref());
     let mut report = report?;
     report.failed += rejected_settings.len() as u64;
     show_tree(cx, &args.target.to_string_lossy(), &report)?;
-    if let Some(first) = backup.manifest.failures.first() {
-        let count = Count(backup.manifest.failed, "entry", "entries");
+    advise_of_gaps(cx, &backup.manifest)?;
+    if args.accounts {
+        cx.advise("restored users have no credentials; run `dfs token create --user NAME [--admin]` for each")?;
+    }
+    tree_outcome(&report)
+}
+
+/// Checks DST against the flags. Returns its path if it is in the cluster.
+fn remote_target(args: &Args) -> Outcome<Option<DfsPath>> {
+    let remote = match Location::parse(&args.target)? {
+        Location::Local(_) => None,
+        Location::Remote(path) => Some(path),
+        Location::S3(_) => {
+            let url = args.target.display();
+            let hint = format!("give dfs:/PATH, or a local path such as ./{url}");
+            let error = Error::usage("a restore cannot write to S3");
+            return Err(error.at(url).hint(hint).into());
+        }
+    };
+    if args.target.is_empty() {
+        return Err(Error::usage("DST is empty")
+            .hint("use . for the current directory")
+            .into());
+    }
+    if args.accounts && remote.is_none() {
+        return Err(Error::usage("--accounts needs a cluster")
+            .hint("write DST as dfs:/PATH")
+            .into());
+    }
+    if args.dry_run && args.target == "-" {
+        let error = Error::usage("a dry run cannot compare with standard output");
+        return Err(error.hint("give a path as DST").into());
+    }
+    Ok(remote)
+}
+
+async fn dry_run(
+    args: &Args,
+    remote: Option<DfsPath>,
+    source: RestoreSource,
+    manifest: &Manifest,
+    cx: &Context,
+) -> Outcome {
+    let into_dir = args.target.as_bytes().ends_with(b"/");
+    let bar = Bar::for_changes(cx, true);
+    let mut accounts = Vec::new();
+    let report = if let Some(remote) = remote {
+        let client = cx.connect_to_change(&args.lock, [&remote]).await?;
+        if args.accounts {
+            accounts = dfs_backup::planned_account_changes(&client, manifest).await?;
+        }
+        source
+            .dry_run_in_cluster(&client, remote, into_dir, &bar)
+            .await
+    } else {
+        source
+            .dry_run_local(Path::new(&args.target), into_dir, &bar)
+            .await
+    };
+    bar.finish()?;
+    let report = report?;
+    if cx.json() {
+        cx.out.json(&RestoreDryRunJson {
+            sync: SyncJson(&report),
+            accounts: &accounts,
+        })?;
+    } else if !cx.quiet() {
+        for change in &accounts {
+            cx.out.line(Escaped::always(change))?;
+        }
+        show_sync(cx, &args.target.to_string_lossy(), &report, true)?;
+    }
+    advise_of_gaps(cx, manifest)?;
+    sync_outcome(&report)
+}
+
+/// Warns also with `--quiet` and after a failure, because the objects may be open to more users.
+fn warn_of_buckets(has_buckets: Option<&AtomicBool>) {
+    if has_buckets.is_some_and(|found| found.load(Ordering::Relaxed)) {
+        print_note(BUCKETS_WARNING);
+    }
+}
+
+fn advise_of_gaps(cx: &Context, manifest: &Manifest) -> Outcome {
+    if let Some(first) = manifest.failures.first() {
+        let count = Count(manifest.failed, "entry", "entries");
         cx.advise(format_args!(
             "the backup lacks {count} that it could not read, such as {}",
             first.path
         ))?;
     }
-    if args.accounts {
-        cx.advise("restored users have no credentials; run `dfs token create --user NAME [--admin]` for each")?;
-    }
-    tree_outcome(&report)
+    Ok(())
 }

@@ -12,6 +12,7 @@ mod old_backups;
 mod one_node;
 mod op_ids;
 mod put_tree;
+mod restore_dry_run;
 mod rollback;
 mod sync;
 mod verbs;

@@ -1,8 +1,9 @@
 //! Writes an [`ImportTree`] into the cluster. It keeps no state of its own: a repeated run skips the
 //! files that are equal, and the cluster recognises the chunks of an unfinished one.
-//! `compare` decides which files are equal.
+//! `compare` decides which files are equal, and `dry_run` only reports.
 
 mod compare;
+mod dry_run;
 
 use crate::client::Files;
 use crate::sync::import::compare::is_copy;
@@ -137,10 +138,7 @@ impl TreeImport<'_> {
     /// # Errors
     /// If the path is too long, or the entry would belong to an unrelated account.
     fn translate(&self, mut entry: ImportEntry) -> Result<Option<ImportEntry>> {
-        let mut path = self.root.clone();
-        for name in entry.path.names() {
-            path = path.join(&name)?;
-        }
+        let path = entry.path_below(self.root)?;
         let mut rejected = self.rejected.lock();
         if rejected
             .as_ref()
