@@ -4,7 +4,7 @@ import os
 from abc import ABC, abstractmethod
 from typing import Generic, Self, TypeVar
 
-from ._channel import Channel, Data, Document, Path
+from ._channel import Channel, Data, Document, Path, local_path, remote_path
 
 # What a write returns: the new ETag from a client, and None from a batch.
 R = TypeVar("R")
@@ -46,7 +46,7 @@ class Changes(ABC, Generic[R]):
             ExistsError: The name is taken, and neither `overwrite` nor `if_match` is given.
             ConflictError: The file is not at `if_match`, or is gone.
         """
-        operation = {"op": "put", "path": os.fspath(path), "data": "", "mode": _octal(mode)}
+        operation = {"op": "put", "path": remote_path(path), "data": "", "mode": _octal(mode)}
         return self._apply({**operation, "overwrite": overwrite, "if_match": if_match}, data, parents)
 
     def upload(
@@ -59,13 +59,14 @@ class Changes(ABC, Generic[R]):
         parents: bool = False,
     ) -> R:
         """Like `write`, from a local file, whose mode and modification time it keeps."""
+        absolute = local_path(local)
         os.stat(local)
-        operation = {"op": "put", "path": os.fspath(path), "from": os.path.abspath(local)}
+        operation = {"op": "put", "path": remote_path(path), "from": absolute}
         return self._apply({**operation, "overwrite": overwrite, "if_match": if_match}, None, parents)
 
     def append(self, path: Path, data: Data) -> R:
         """Adds to the end of a file, or creates it. Concurrent appends neither conflict nor interleave."""
-        return self._apply({"op": "append", "path": os.fspath(path), "data": ""}, data)
+        return self._apply({"op": "append", "path": remote_path(path), "data": ""}, data)
 
     def copy(
         self,
@@ -77,52 +78,52 @@ class Changes(ABC, Generic[R]):
         if_match: str | None = None,
     ) -> R:
         """Copies a file, or an old version of it, without moving its data. See `write` for the conditions."""
-        operation = {"op": "cp", "from": os.fspath(source), "to": os.fspath(target), "version": version}
+        operation = {"op": "cp", "from": remote_path(source), "to": remote_path(target), "version": version}
         return self._apply({**operation, "overwrite": overwrite, "if_match": if_match})
 
     def restore(self, path: Path, version: int) -> R:
         """Makes the content of an old version current again."""
-        return self._apply({"op": "restore", "path": os.fspath(path), "version": version})
+        return self._apply({"op": "restore", "path": remote_path(path), "version": version})
 
     def mkdir(self, path: Path, *, parents: bool = False, mode: int = 0o755) -> None:
         """Creates a directory. With `parents` it also creates its ancestors, and accepts that it exists."""
-        self._apply({"op": "mkdir", "path": os.fspath(path), "parents": parents, "mode": _octal(mode)})
+        self._apply({"op": "mkdir", "path": remote_path(path), "parents": parents, "mode": _octal(mode)})
 
     def remove(
         self, path: Path, *, recursive: bool = False, if_match: str | None = None, purge: bool = False
     ) -> None:
         """Removes a file, an empty directory or, with `recursive`, a tree. `purge` bypasses the trash."""
-        operation = {"op": "rm", "path": os.fspath(path), "if_match": if_match}
+        operation = {"op": "rm", "path": remote_path(path), "if_match": if_match}
         self._apply({**operation, "recursive": recursive, "purge": purge})
 
     def undelete(self, path: Path) -> None:
         """Brings a removed entry back from the trash."""
-        self._apply({"op": "undelete", "path": os.fspath(path)})
+        self._apply({"op": "undelete", "path": remote_path(path)})
 
     def rename(
         self, source: Path, target: Path, *, overwrite: bool = False, if_match: str | None = None
     ) -> None:
         """Renames a file or a tree atomically. The conditions concern `target`."""
-        operation = {"op": "mv", "from": os.fspath(source), "to": os.fspath(target)}
+        operation = {"op": "mv", "from": remote_path(source), "to": remote_path(target)}
         self._apply({**operation, "overwrite": overwrite, "if_match": if_match})
 
     def exchange(self, one: Path, other: Path) -> None:
         """Swaps two files or trees atomically."""
-        self._apply({"op": "exchange", "from": os.fspath(one), "to": os.fspath(other)})
+        self._apply({"op": "exchange", "from": remote_path(one), "to": remote_path(other)})
 
     def symlink(self, target: Path, path: Path, *, overwrite: bool = False) -> None:
         """Creates a symbolic link at `path` that points to `target`."""
         self._apply(
-            {"op": "symlink", "path": os.fspath(path), "target": os.fspath(target), "overwrite": overwrite}
+            {"op": "symlink", "path": remote_path(path), "target": os.fspath(target), "overwrite": overwrite}
         )
 
     def chmod(self, path: Path, mode: int) -> None:
         """Sets the permission bits."""
-        self._apply({"op": "chmod", "path": os.fspath(path), "mode": _octal(mode)})
+        self._apply({"op": "chmod", "path": remote_path(path), "mode": _octal(mode)})
 
     def chown(self, path: Path, user: str | None = None, group: str | None = None) -> None:
         """Sets the owner, the group or both."""
-        self._apply({"op": "chown", "path": os.fspath(path), "user": user, "group": group})
+        self._apply({"op": "chown", "path": remote_path(path), "user": user, "group": group})
 
 
 class Batch(Changes[None]):
@@ -154,7 +155,7 @@ class Batch(Changes[None]):
 
     def check(self, path: Path, *, if_match: str | None = None, if_absent: bool = False) -> None:
         """Rejects the batch unless the path exists, has the ETag `if_match`, or is absent."""
-        self._apply({"op": "check", "path": os.fspath(path), "if_match": if_match, "if_absent": if_absent})
+        self._apply({"op": "check", "path": remote_path(path), "if_match": if_match, "if_absent": if_absent})
 
     def commit(self) -> None:
         """Applies the batch now. The `operation` of an error is the index of the rejected one."""

@@ -28,6 +28,18 @@ _LOCAL_FILES_MAX = 256
 _BYTES_MAX = 64 << 20
 
 
+def remote_path(path: Path) -> str:
+    """Returns the path that `/a`, `dfs:/a` or `dfs:///a` names. Rejects other URLs."""
+    path = os.fspath(path)
+    return path if path.startswith("/") else _native.without_scheme(path)
+
+
+def local_path(path: Path) -> str:
+    """Returns the absolute form of a local path. Rejects URLs."""
+    _native.ensure_local(os.fsdecode(path))
+    return os.path.abspath(path)
+
+
 def checked(result: T | Error) -> T:
     if isinstance(result, Error):
         raise result

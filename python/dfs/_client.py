@@ -11,7 +11,7 @@ from typing import Any, Literal, Self, overload
 
 from . import _native
 from ._batch import Batch, Changes, as_bytes
-from ._channel import Channel, Data, Document, LockedChannel, Path, checked
+from ._channel import Channel, Data, Document, LockedChannel, Path, checked, local_path, remote_path
 from ._files import Reader, Upload, Writer, as_text, check_target, parse_mode, write_operation
 from ._process import Settings
 from ._results import Difference, Entry, Snapshot, Version
@@ -49,8 +49,8 @@ class Client(Changes[str]):
     Unlike `connect`, the constructor connects at the first call, and reuses a connection with the same
     arguments. Their defaults are those of the command line: `DFS_*` variables, then configuration files.
 
-    Paths are absolute. Reads are linearizable and follow symbolic links. Changes follow none, and are
-    durable when they return.
+    Paths are absolute: `/a`, `dfs:/a` or `dfs:///a`. Reads are linearizable and follow symbolic links.
+    Changes follow none, and are durable when they return.
 
     Args:
         cluster: `HOST:PORT` of some nodes, instead of the addresses in the identity.
@@ -91,14 +91,16 @@ class Client(Changes[str]):
     ) -> bytes:
         """Returns the slice `[start:end]` of a file, or of an old version. `open` also tells the ETag."""
         if version is None:
-            return checked(next(self._channel.read_many([(os.fspath(path), start, end)])))
-        _, reader = self._channel.open(os.fspath(path), version)
+            return checked(next(self._channel.read_many([(remote_path(path), start, end)])))
+        _, reader = self._channel.open(remote_path(path), version)
         span = range(reader.size)[start:end]
         return reader.read(b"", span.start, len(span))
 
     def read_many(self, paths: Iterable[Path]) -> list[bytes]:
         """Returns the content of each file. Small files share requests."""
-        return [checked(it) for it in self._channel.read_many([(os.fspath(it), None, None) for it in paths])]
+        return [
+            checked(it) for it in self._channel.read_many([(remote_path(it), None, None) for it in paths])
+        ]
 
     def write_many(
         self, files: Mapping[str, Data], *, overwrite: bool = False, parents: bool = False
@@ -108,7 +110,7 @@ class Client(Changes[str]):
         Unlike a batch it has no limits, and any of the files may have been written after an error.
         """
         access = "w" if overwrite else "x"
-        changes = ((write_operation(os.fspath(it), access, None), [as_bytes(files[it])]) for it in files)
+        changes = ((write_operation(remote_path(it), access, None), [as_bytes(files[it])]) for it in files)
         return [checked(it) for it in self._channel.change_many(changes, parents)]
 
     @overload
@@ -156,7 +158,7 @@ class Client(Changes[str]):
             if_match: With "w", commit only if the file still has this ETag.
             parents: Create the missing directories.
         """
-        path = os.fspath(path)
+        path = remote_path(path)
         access, is_text = parse_mode(mode)
         if (if_match if access == "r" else version) is not None:
             raise ValueError("version is only for reading, and if_match only for writing")
@@ -170,28 +172,29 @@ class Client(Changes[str]):
 
     def download(self, path: Path, local: Path, *, overwrite: bool = False) -> None:
         """Copies a file or a tree as `local`, like `dfs get`. Each file appears only when it is complete."""
-        self._call("tree", path, {"download": {"local": os.path.abspath(local), "overwrite": overwrite}})
+        self._call("tree", path, {"download": {"local": local_path(local), "overwrite": overwrite}})
 
     def upload_tree(self, local: Path, path: Path, *, overwrite: bool = False) -> None:
         """Copies a local directory as `path`, like `dfs put -r`. It raises the first failure at its end."""
+        absolute = local_path(local)
         os.stat(local)
-        self._call("tree", path, {"upload": {"local": os.path.abspath(local), "overwrite": overwrite}})
+        self._call("tree", path, {"upload": {"local": absolute, "overwrite": overwrite}})
 
     def copy_tree(self, source: Path, target: Path, *, overwrite: bool = False) -> None:
         """Like `upload_tree`, from a directory or snapshot of the cluster, without moving its data."""
-        self._call("tree", source, {"copy": {"to": os.fspath(target), "overwrite": overwrite}})
+        self._call("tree", source, {"copy": {"to": remote_path(target), "overwrite": overwrite}})
 
     # --- Names ---
 
     def stat(self, path: Path, *, follow_symlinks: bool = True) -> Entry:
         """Returns the attributes of an entry. Their `path` has no symbolic links."""
-        path = os.fspath(path)
+        path = remote_path(path)
         return Entry._of(self._channel.stat(path) if follow_symlinks else checked(self._channel.lstat(path)))
 
     def exists(self, path: Path) -> bool:
         """Returns whether an entry exists. Unlike `os.path.exists`, it raises if it cannot tell."""
         try:
-            self._channel.stat(os.fspath(path))
+            self._channel.stat(remote_path(path))
         except ABSENT:
             return False
         return True
@@ -205,7 +208,7 @@ class Client(Changes[str]):
 
         It enters no symbolic link below the directory, and raises if a subdirectory cannot be listed.
         """
-        return map(Entry._of, self._channel.walk(os.fspath(path), depth))
+        return map(Entry._of, self._channel.walk(remote_path(path), depth))
 
     # --- Coordination ---
 
@@ -220,14 +223,14 @@ class Client(Changes[str]):
             wait: Raise `LockedError` after this many seconds. Default: wait without a limit.
             ttl: For how many seconds the lock outlasts a holder that has died or is cut off.
         """
-        path = os.fspath(path)
+        path = remote_path(path)
         return Lock(
             self._channel, path, self._channel.native.lock(path, ttl, math.inf if wait is None else wait)
         )
 
     def watch(self, path: Path, *, recursive: bool = False, revision: str | int | None = None) -> Watch:
         """Returns the changes of a file or directory from now on, or those after `revision`."""
-        return Watch(self._channel, os.fspath(path), recursive, None if revision is None else str(revision))
+        return Watch(self._channel, remote_path(path), recursive, None if revision is None else str(revision))
 
     # --- History ---
 
@@ -249,7 +252,7 @@ class Client(Changes[str]):
 
     def diff(self, path: Path, old: str, new: str | None = None) -> Iterator[Difference]:
         """Yields what has changed between two snapshots of a directory, or since the snapshot `old`."""
-        return map(Difference._of, self._channel.feed(os.fspath(path), {"diff": {"old": old, "new": new}}))
+        return map(Difference._of, self._channel.feed(remote_path(path), {"diff": {"old": old, "new": new}}))
 
     def rollback(self, path: Path, name: str) -> str | None:
         """Makes a tree like its snapshot, entry by entry. Returns the snapshot of the former state."""
@@ -261,7 +264,7 @@ class Client(Changes[str]):
         return dict(self._channel.native.request_counts())
 
     def _call(self, subject: str, path: Path, call: object) -> Any:
-        return self._channel.call({subject: [os.fspath(path), call]})
+        return self._channel.call({subject: [remote_path(path), call]})
 
 
 class Lock:
@@ -315,4 +318,4 @@ def _abandon(held: _native.Lock, pid: int) -> None:
 
 
 def _local(path: Path | None) -> str | None:
-    return None if path is None else os.path.abspath(os.path.expanduser(path))
+    return None if path is None else local_path(os.path.expanduser(path))

@@ -9,6 +9,7 @@
 //! | `feed` | the calls that have many: walks, watches and diffs |
 //! | `reader`, `buffer`, `writer` | open files |
 //! | `lock` | a held lock |
+//! | `paths` | tells paths and URLs apart |
 //! | `runtime` | runs futures while Python waits; protects a parent's objects from a forked child |
 //! | `convert`, `log` | turn results, errors and warnings into Python's |
 
@@ -19,6 +20,7 @@ mod convert;
 mod feed;
 mod lock;
 mod log;
+mod paths;
 mod reader;
 mod request;
 mod runtime;
@@ -32,6 +34,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     module.add("EMBEDDED_BYTES_MAX", dfs_core::limits::EMBEDDED_BYTES_MAX)?;
     module.add("GROUP_BYTES", dfs_core::limits::GROUP_BYTES)?;
+    module.add_function(wrap_pyfunction!(paths::without_scheme, module)?)?;
+    module.add_function(wrap_pyfunction!(paths::ensure_local, module)?)?;
     module.add_class::<connection::Connection>()?;
     module.add_class::<feed::Feed>()?;
     module.add_class::<lock::Lock>()?;

@@ -14,7 +14,7 @@ from fsspec.utils import isfilelike, stringify_path
 
 from .. import errors
 from .._batch import as_bytes
-from .._channel import checked
+from .._channel import checked, remote_path
 from .._client import Client
 from .._files import Reader, Upload, Writer, as_text, check_target, parse_mode, write_operation
 from ..errors import ABSENT
@@ -80,11 +80,7 @@ class DfsFileSystem(StrictPaths):
         if isinstance(path, list):
             return [cls._strip_protocol(it) for it in path]
         path = stringify_path(path)
-        if path.startswith("dfs://"):
-            if path.split("/")[2]:
-                text = "a URL names no host; write dfs:///PATH, and pass the nodes as the option `cluster`"
-                raise errors._new("usage", text, path)
-            path = path.removeprefix("dfs://")
+        path = "/" if path == "dfs://" else remote_path(path)
         return "/" + "/".join(name for name in path.split("/") if name not in ("", "."))
 
     def unstrip_protocol(self, name):
@@ -347,9 +343,9 @@ class DfsFileSystem(StrictPaths):
         if outfile is not None or isfilelike(lpath):
             self._copy_out(checked(content), lpath if outfile is None else outfile, callback)
         elif isinstance(content, IsADirectoryError):
-            os.makedirs(lpath, exist_ok=True)
+            os.makedirs(LocalFiles._strip_protocol(lpath), exist_ok=True)
         else:
-            self._save(checked(content), lpath, callback)
+            self._save(checked(content), LocalFiles._strip_protocol(lpath), callback)
 
     def get(self, rpath, lpath, recursive=False, callback=DEFAULT_CALLBACK, maxdepth=None, **kwargs):
         """Downloads files. Each appears only when it is complete."""
@@ -414,6 +410,7 @@ class DfsFileSystem(StrictPaths):
         self._change_many(changes, parents=True)
 
     def put_file(self, lpath, rpath, callback=DEFAULT_CALLBACK, mode="overwrite", if_match=None, **kwargs):
+        lpath = LocalFiles._strip_protocol(lpath)
         if os.path.isdir(lpath):
             return self.makedirs(rpath, exist_ok=True)
         size = os.path.getsize(lpath)

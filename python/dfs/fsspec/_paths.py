@@ -8,6 +8,7 @@ from fsspec import AbstractFileSystem
 from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import other_paths
 
+from .. import _native
 from ..errors import ABSENT
 
 
@@ -66,7 +67,13 @@ class StrictPaths(AbstractFileSystem):
 
 
 class LocalFiles(StrictPaths, LocalFileSystem):
-    pass
+    @classmethod
+    def _strip_protocol(cls, path):
+        """Rejects every URL but fsspec's own for the local disk."""
+        path = os.fsdecode(path)
+        if not path.startswith(("file:", "local:")):
+            _native.ensure_local(path)
+        return super()._strip_protocol(path)
 
 
 def plan_copy(source_fs, source, target_fs, target, recursive, maxdepth):
