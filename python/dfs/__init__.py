@@ -11,7 +11,7 @@ Start with `Client`. `dfs.fsspec` serves `dfs:///path` to pandas, Dask and other
 
 from ._batch import Batch
 from ._client import Client, Lock, connect
-from ._files import Reader, Writer
+from ._files import Reader, TextWriter, Writer
 from ._native import VERSION as __version__
 from ._results import Difference, Entry, Event, Snapshot, Version
 from ._watch import Watch
@@ -19,6 +19,7 @@ from .errors import (
     ConflictError,
     CorruptError,
     DeniedError,
+    DiscardedError,
     Error,
     ExistsError,
     HistoryGoneError,
@@ -43,6 +44,7 @@ __all__ = [
     "CorruptError",
     "DeniedError",
     "Difference",
+    "DiscardedError",
     "Entry",
     "Error",
     "Event",
@@ -61,6 +63,7 @@ __all__ = [
     "Reader",
     "Snapshot",
     "SymlinkError",
+    "TextWriter",
     "UnavailableError",
     "UsageError",
     "Version",

@@ -5,6 +5,7 @@ from abc import ABC, abstractmethod
 from typing import Generic, Self, TypeVar
 
 from ._channel import Channel, Data, Document, Path, local_path, remote_path
+from ._discard import ensure_noticed
 
 # What a write returns: the new ETag from a client, and None from a batch.
 R = TypeVar("R")
@@ -172,7 +173,10 @@ class Batch(Changes[None]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
-        if not kind and not self._has_ended and self._pid == os.getpid():
+    def __exit__(self, kind: object, exception: BaseException | None, trace: object) -> None:
+        is_pending = self._operations and not self._has_ended and self._pid == os.getpid()
+        if is_pending and not kind:
             self.commit()
         self._has_ended = True
+        if is_pending:
+            ensure_noticed(exception)

@@ -12,7 +12,7 @@ from typing import Any, Literal, Self, overload
 from . import _native
 from ._batch import Batch, Changes, as_bytes
 from ._channel import Channel, Data, Document, LockedChannel, Path, checked, local_path, remote_path
-from ._files import Reader, Upload, Writer, as_text, check_target, parse_mode, write_operation
+from ._files import Reader, TextWriter, Upload, Writer, as_text, check_target, parse_mode, write_operation
 from ._process import Settings
 from ._results import Difference, Entry, Snapshot, Version
 from ._watch import Watch
@@ -128,15 +128,25 @@ class Client(Changes[str]):
     def open(
         self,
         path: Path,
-        mode: Literal["r", "w", "x", "a", "rt", "wt", "xt", "at"],
+        mode: Literal["r", "rt"],
         *,
         version: int | None = None,
+        encoding: str | None = None,
+        errors: str | None = None,
+        newline: str | None = None,
+    ) -> io.TextIOWrapper: ...
+    @overload
+    def open(
+        self,
+        path: Path,
+        mode: Literal["w", "x", "a", "wt", "xt", "at"],
+        *,
         if_match: str | None = None,
         parents: bool = False,
         encoding: str | None = None,
         errors: str | None = None,
         newline: str | None = None,
-    ) -> io.TextIOWrapper: ...
+    ) -> TextWriter: ...
     def open(
         self,
         path: Path,

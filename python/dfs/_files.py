@@ -6,10 +6,11 @@ import operator
 import os
 import posixpath
 import sys
-from typing import Any, Protocol
+from typing import Any, NoReturn, Protocol
 
 from . import _native, errors
 from ._channel import Channel, Document, checked, to_json
+from ._discard import HandledExceptions, ensure_noticed, is_leaving_with_block
 
 _log = logging.getLogger("dfs")
 
@@ -161,7 +162,7 @@ class Sink(Protocol):
 
     def write(self, data: bytes) -> None: ...
     def commit(self, rest: bytes) -> str | None: ...
-    def discard(self) -> None: ...
+    def discard(self, is_abandoned: bool) -> None: ...
 
 
 class Upload:
@@ -186,7 +187,7 @@ class Upload:
         self._stream.write(rest)
         return self._stream.commit()
 
-    def discard(self) -> None:
+    def discard(self, is_abandoned: bool) -> None:
         if self._stream:
             self._stream.discard()
 
@@ -221,6 +222,7 @@ class Writer(_File):
     """A new version of a file, which appears atomically when it is closed.
 
     It is discarded if its `with` block raises, if a write has failed, or if it is never closed.
+    See `close` for a file that is closed while an exception is handled.
 
     Attributes:
         path: The file.
@@ -236,7 +238,7 @@ class Writer(_File):
         self._position = position
         self._buffer = bytearray()
         self._pid = os.getpid()
-        self._exception_at_open = sys.exception()
+        self._handled_at_open = HandledExceptions()
         self._failure: BaseException | None = None
         self._is_abandoned = False
 
@@ -277,33 +279,51 @@ class Writer(_File):
         if not self.closed:
             self._finish()
             if self._pid == os.getpid():
-                self._sink.discard()
+                self._sink.discard(self._is_abandoned)
 
     def close(self) -> None:
-        """Commits the file, unless an exception is being handled that was raised since it was opened.
+        """Commits the file, or raises.
 
-        Wrappers such as text files call only this method, also when their `with` block has failed.
+        Wrappers and `finally` blocks call it also after a failure. So it discards the file while an
+        exception is handled that was raised since the file was opened. `commit` stores it even then.
+
+        Raises:
+            DiscardedError: The file was discarded. At the end of a failed `with` block, the exception of
+                that block is raised instead.
         """
         if self.closed:
             return
+        # Each failure is also logged, because some libraries ignore the exceptions of `close`.
         exception = sys.exception()
         if self._pid != os.getpid():
             self.discard()
-        elif self._is_abandoned or exception not in (None, self._exception_at_open):
-            why = "never closed" if self._is_abandoned else f"closed during {type(exception).__name__}"
+        elif self._is_abandoned:
             self.discard()
-            _log.warning("%s: the written data is discarded (the file was %s)", self.path, why)
+            _log.warning("%s: the written data is discarded (the file was never closed)", self.path)
+        elif exception is not None and exception not in self._handled_at_open:
+            self._discard_during(exception)
         else:
             try:
                 self.commit()
             except Exception as error:
-                # Some libraries ignore the exceptions of `close`.
                 _log.error("a commit has failed: %s", error)
                 raise
 
+    def _discard_during(self, exception: BaseException) -> NoReturn:
+        is_own_failure = exception is self._failure
+        self.discard()
+        text = f"the written data is discarded (the file was closed during {type(exception).__name__})"
+        _log.warning("%s: %s", self.path, text)
+        if is_own_failure or is_leaving_with_block(exception):
+            ensure_noticed(exception, self.path)
+            raise exception
+        hint = "call `commit` or `discard` instead, or close it after the handler"
+        raise errors._new("discarded", f"{text}; {hint}", self.path) from exception
+
     def _finish(self) -> None:
         self._buffer.clear()
-        self._exception_at_open = self._failure = None
+        self._handled_at_open.clear()
+        self._failure = None
         super().close()
 
     def _ensure_usable(self) -> None:
@@ -320,10 +340,13 @@ class Writer(_File):
         """A text file or a buffer calls this before it closes this file because it is garbage."""
         self._is_abandoned = True
 
-    def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
-        if kind or self._pid != os.getpid():
+    def __exit__(self, kind: object, exception: BaseException | None, trace: object) -> None:
+        if self.closed or self._pid != os.getpid():
             self.discard()
-        elif not self.closed:
+        elif kind:
+            self.discard()
+            ensure_noticed(exception, self.path)
+        else:
             self.commit()
 
     def __del__(self) -> None:
@@ -334,6 +357,27 @@ class Writer(_File):
         raise TypeError("a file that is open for writing cannot be pickled")
 
 
+class TextWriter(io.TextIOWrapper):
+    """A text file that is stored or discarded like its `buffer`, which is a `Writer`."""
+
+    buffer: Writer
+
+    def commit(self) -> None:
+        """See `Writer.commit`."""
+        self.flush()
+        self.buffer.commit()
+
+    def discard(self) -> None:
+        """See `Writer.discard`."""
+        self.buffer.discard()
+
+    def __exit__(self, kind: object, exception: BaseException | None, trace: object) -> None:
+        if not kind and not self.closed:
+            self.flush()
+        self.buffer.__exit__(kind, exception, trace)
+
+
 def as_text(file: Any, encoding: str | None, errors: str | None, newline: str | None) -> io.TextIOWrapper:
+    wrapper = TextWriter if isinstance(file, Writer) else io.TextIOWrapper
     # Pending text would be flushed by a forked child too.
-    return io.TextIOWrapper(file, encoding or "utf-8", errors, newline, write_through=True)
+    return wrapper(file, encoding or "utf-8", errors, newline, write_through=True)

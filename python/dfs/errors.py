@@ -42,6 +42,10 @@ class NotDirectoryError(Error, NotADirectoryError):
     """The path, or one of its ancestors, is not a directory."""
 
 
+class DiscardedError(Error):
+    """Nothing was stored, because an exception may have interrupted the writes. `__cause__` is that one."""
+
+
 class NotEmptyError(Error):
     """The directory has entries."""
 
@@ -117,6 +121,7 @@ _CLASSES: dict[str, tuple[type[Error], int]] = {
     "corrupt": (CorruptError, errno.EIO),
     "no_space": (NoSpaceError, errno.ENOSPC),
     "quota_exceeded": (QuotaError, errno.EDQUOT),
+    "discarded": (DiscardedError, errno.ECANCELED),
     "usage": (UsageError, errno.EINVAL),
 }
 

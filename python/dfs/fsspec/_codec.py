@@ -20,9 +20,9 @@ class Compressor:
         self._codec.close()
         return self._sink.commit(self._output.take())
 
-    def discard(self):
+    def discard(self, is_abandoned):
         self._codec.close()
-        self._sink.discard()
+        self._sink.discard(is_abandoned)
 
 
 class _Output(io.RawIOBase):

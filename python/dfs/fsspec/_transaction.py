@@ -12,6 +12,7 @@ import fsspec.transaction
 from .. import _native, errors
 from .._batch import as_bytes
 from .._channel import checked, target_of
+from .._discard import ensure_noticed
 from ._paths import ancestors
 
 
@@ -64,8 +65,11 @@ class Transaction(fsspec.transaction.Transaction):
         _active.transactions[self._key] = self
         _running[id(self)] = self
 
-    def __exit__(self, kind, *exception):
+    def __exit__(self, kind, exception, trace):
+        is_pending = not self._has_ended and self._key[0] == os.getpid()
         self.complete(commit=kind is None)
+        if is_pending and (self._writes or self._removals or self._dirs):
+            ensure_noticed(exception)
 
     def complete(self, commit=True):
         if self._has_ended or self._key[0] != os.getpid():
@@ -245,7 +249,7 @@ class Spool:
 
     def commit(self, rest):
         self._ensure_active()
-        self.discard()
+        self._transaction._open_files.discard(self)
         if not self._local and len(rest) <= _native.EMBEDDED_BYTES_MAX:
             return self._transaction._record(self._operation, [rest])
         self.write(rest)
@@ -257,8 +261,10 @@ class Spool:
             operation["mode"] = "644" if is_new else found["mode"]
         self._transaction._record(operation, ())
 
-    def discard(self):
-        self._transaction._open_files.discard(self)
+    def discard(self, is_abandoned):
+        # A finalizer cannot raise, so the commit of the transaction must.
+        if not is_abandoned:
+            self._transaction._open_files.discard(self)
 
     def _ensure_active(self):
         if self._transaction._has_ended:
