@@ -364,7 +364,7 @@ remove_program() {
     remove_files < <(cat "$root$manifest" && echo "$manifest")
     if has_systemd; then systemctl daemon-reload; fi
     say "removed dfs; kept the data in $DATA, the settings in $CONFIG and the user dfs"
-    say "a node stays a member of its cluster until \`dfs node remove\`"
+    say "a node stays a member of its cluster until \`dfs node rm\`"
 }
 
 main() {

@@ -35,7 +35,7 @@ inspect() {
 
     if [ ! -e $DATA/node ]; then
         [[ $(service UnitFileState) != enabled && $(service ActiveState) != active ]] ||
-            fail "the service is set up, but $DATA has no node. Mount its disk; or if the data is lost, run \`dfs node remove\`, and here \`systemctl disable --now dfs\`"
+            fail "the service is set up, but $DATA has no node. Mount its disk; or if the data is lost, run \`dfs node rm\`, and here \`systemctl disable --now dfs\`"
         state=new
     elif [[ $(service ActiveState) = active && $(service StatusText) =~ node=([0-9]+).*cluster=([0-9a-f]+) ]]; then
         node=${BASH_REMATCH[1]} cluster=${BASH_REMATCH[2]} state=outdated

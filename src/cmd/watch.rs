@@ -14,7 +14,7 @@ const EXAMPLES: &str = "\
 dfs watch /jobs
 
 # Print every change in a tree since a listing, whose JSON has the revision
-dfs watch --recursive --from 1742 --json /projects";
+dfs watch -r --from 1742 --json /projects";
 
 /// Print the changes of a directory or file as they happen
 ///

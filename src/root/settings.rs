@@ -17,7 +17,7 @@ impl RootBatch<'_> {
         if current != *new {
             if current != *old {
                 let why = "the cluster's settings have changed meanwhile";
-                return reject(Code::Conflict, why, "check `dfs config show` and try again");
+                return reject(Code::Conflict, why, "check `dfs config get` and try again");
             }
             self.cluster.extensions.set_or_remove(new);
             self.cluster.view = self.cluster.view.saturating_add(1);

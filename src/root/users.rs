@@ -267,7 +267,7 @@ impl AccountEditor<'_, '_> {
         let gids = names.iter().map(|name| {
             self.find_group(name).ok_or_else(|| {
                 Error::not_found(format!("there is no group {name}"))
-                    .hint("create it with `dfs group add`")
+                    .hint("create it with `dfs group create`")
             })
         });
         gids.collect()

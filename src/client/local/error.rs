@@ -25,7 +25,7 @@ pub(super) fn replaced_error(part: &Path) -> Error {
 pub(super) fn exists(target: &Path) -> Error {
     Error::new(Code::Exists, "the local file exists")
         .at(target.display())
-        .hint("use -f to replace it")
+        .hint("use --overwrite to replace it")
 }
 
 /// Returns the error for a name that is a directory on only one side.

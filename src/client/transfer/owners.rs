@@ -70,7 +70,7 @@ impl<I: Ord + Copy + Display> IdMap<I> {
         let why =
             format!("the target cluster lacks its {noun}, and the id {id} is {other}'s there");
         Err(Error::failed(why).hint(match self.source_names.get(&id) {
-            Some(name) => format!("run `dfs {noun} add {name}` in the target cluster"),
+            Some(name) => format!("run `dfs {noun} create {name}` in the target cluster"),
             None => format!("give it a {noun} that both clusters have"),
         }))
     }

@@ -14,7 +14,7 @@ use dfs_proto::GroupMembers;
 
 const CREATE_EXAMPLES: &str = "\
 # Add the group dev, and make ann a member
-dfs group add dev
+dfs group create dev
 dfs user set ann --add-group dev";
 
 const LS_EXAMPLES: &str = "\

@@ -14,11 +14,11 @@ use dfs_proto::{NewUser, RateLimits, UserChange, UserInfo};
 
 const CREATE_EXAMPLES: &str = "\
 # Add bob with the directory /home/bob, and create a token for the login
-dfs user add bob --home
+dfs user create bob --home
 dfs token create --user bob
 
 # Add ann with the uid that she has on other machines
-dfs user add ann --uid 1000 --group staff --group dev";
+dfs user create ann --uid 1000 --group staff --group dev";
 
 const SET_EXAMPLES: &str = "\
 # Move ann from the group dev to the group ops

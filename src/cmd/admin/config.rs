@@ -12,7 +12,7 @@ use dfs_json::admin::{SettingRow, SettingsJson};
 
 const GET_EXAMPLES: &str = "\
 # Show all settings, and where each value comes from
-dfs config show";
+dfs config get";
 
 const SET_EXAMPLES: &str = "\
 # Wait ten minutes before the data of a stopped node is copied elsewhere
@@ -20,7 +20,7 @@ dfs config set offline_after 10m";
 
 const RM_EXAMPLES: &str = "\
 # Return to each node's own value, or to the default
-dfs config unset offline_after";
+dfs config rm offline_after";
 
 /// Show and change the settings of the cluster
 ///
@@ -46,7 +46,7 @@ enum Verb {
     /// On a terminal, a change that drops or moves data asks first.
     #[command(after_help = SET_EXAMPLES)]
     Set {
-        /// Name of the setting, as shown by `dfs config show`
+        /// Name of the setting, as shown by `dfs config get`
         key: String,
         /// A number, a size such as 64MiB, a duration such as 30s, or yes or no
         #[arg(allow_negative_numbers = true)]
@@ -57,7 +57,7 @@ enum Verb {
     /// Remove the cluster's value of a setting
     #[command(after_help = RM_EXAMPLES, alias = "unset")]
     Rm {
-        /// Name of the setting, as shown by `dfs config show`
+        /// Name of the setting, as shown by `dfs config get`
         key: String,
         #[command(flatten)]
         confirm: ConfirmFlags,

@@ -19,7 +19,7 @@ const EXAMPLES: &str = "\
 dfs gc
 
 # Show what --now would purge and free
-dfs gc --now --dry-run
+dfs gc --now -n
 
 # Purge the trash for good, and delete the garbage
 dfs gc --now";

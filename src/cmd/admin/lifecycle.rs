@@ -10,7 +10,7 @@ use dfs_json::LifecycleRunJson;
 
 const EXAMPLES: &str = "\
 # Count what the rules of the bucket /s3/logs would delete now
-dfs lifecycle run --dry-run logs
+dfs lifecycle run -n logs
 
 # Delete it
 dfs lifecycle run logs";

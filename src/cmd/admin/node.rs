@@ -22,7 +22,7 @@ dfs node ls";
 
 const DRAIN_EXAMPLES: &str = "\
 # See what would move, and whether it fits
-dfs node drain 4 --dry-run
+dfs node drain 4 -n
 
 # Move all data off the node named store-4, and wait until that is done
 dfs node drain store-4 --wait";
@@ -40,10 +40,10 @@ dfs node undrain 4";
 
 const RM_EXAMPLES: &str = "\
 # Remove node 4 after it has been drained
-dfs node remove 4
+dfs node rm 4
 
 # Remove a node whose machine is lost
-dfs node remove 5 --force";
+dfs node rm 5 --force";
 
 const WEIGHT_EXAMPLES: &str = "\
 # Give node 2 the share of a 4 TiB disk
@@ -184,7 +184,7 @@ async fn drain(
         return show_done(cx, &started);
     };
     wait::until_drained(cx, client, node, &before).await?;
-    let done = format!("node {node} is drained; remove it with `dfs node remove {node}`");
+    let done = format!("node {node} is drained; remove it with `dfs node rm {node}`");
     show_done(cx, &done)
 }
 

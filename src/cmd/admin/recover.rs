@@ -14,7 +14,7 @@ use std::io::IsTerminal;
 
 const EXAMPLES: &str = "\
 # Nodes 2 and 3 are gone for good: see what may be lost, then recover
-dfs recover --lost 2,3 --dry-run
+dfs recover --lost 2,3 -n
 dfs recover --lost 2,3
 
 # No node is lost, but a group's log is corrupt on all its replicas
@@ -100,7 +100,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 async fn confirm(cx: &Context, planned: &RecoveryOutcome) -> Outcome {
     if !std::io::stdin().is_terminal() {
         let error = Error::usage("a recovery may lose changes, and must be confirmed");
-        let hint = "see what may be lost with --dry-run, and confirm with --yes";
+        let hint = "see what may be lost with -n, and confirm with --yes";
         return Err(error.hint(hint).into());
     }
     details(planned).into_iter().for_each(print_note);

@@ -13,7 +13,7 @@ use dfs_ring::weight_of;
 
 const GET_EXAMPLES: &str = "\
 # Compare each node's share of the chunks with its fair share
-dfs ring show";
+dfs ring get";
 
 const LOCATE_EXAMPLES: &str = "\
 # Show which nodes should hold each chunk of a file, and which do

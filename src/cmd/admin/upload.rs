@@ -25,11 +25,11 @@ dfs upload ls /s3/backups";
 
 const RM_EXAMPLES: &str = "\
 # Abort the uploads to one file
-dfs upload abort /data/big.iso
+dfs upload rm /data/big.iso
 
 # Show the uploads that have been idle for six hours, then abort them
-dfs upload abort --older 6h --dry-run
-dfs upload abort --older 6h";
+dfs upload rm --older 6h -n
+dfs upload rm --older 6h";
 
 /// List or abort unfinished uploads (`dfs put` uploads files)
 ///
@@ -71,7 +71,7 @@ struct Rm {
     confirm: ConfirmFlags,
 }
 
-/// An operand of `dfs upload abort`.
+/// An operand of `dfs upload rm`.
 enum Target {
     Id(UploadId),
     Under(DfsPath),

@@ -11,7 +11,7 @@ use dfs_json::backup::{RepositoryLockJson, UnlockedRepositoryJson};
 
 const EXAMPLES: &str = "\
 # Show the locks, then remove them
-dfs backup unlock --dry-run s3://backups/dfs
+dfs backup unlock -n s3://backups/dfs
 dfs backup unlock s3://backups/dfs";
 
 /// Remove the locks of processes that have died

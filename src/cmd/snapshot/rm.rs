@@ -17,7 +17,7 @@ const EXAMPLES: &str = "\
 dfs snapshot rm /projects before-cleanup
 
 # Count the snapshots in a tree, then remove them
-dfs snapshot rm -r --all --dry-run /projects
+dfs snapshot rm -r --all -n /projects
 dfs snapshot rm -r --all /projects";
 
 /// Remove snapshots for good

@@ -13,7 +13,7 @@ use dfs_json::RollbackJson;
 
 const EXAMPLES: &str = "\
 # See what a rollback would change, then do it
-dfs snapshot rollback --dry-run /projects before-cleanup
+dfs snapshot rollback -n /projects before-cleanup
 dfs snapshot rollback /projects before-cleanup";
 
 /// Make a directory like one of its snapshots

@@ -8,7 +8,7 @@ pub fn advice(user: &str, home: Option<&DfsPath>) -> String {
         Some(home) => format!("your home directory is {home}"),
         None => format!(
             "you have no home directory, and can write only where a directory's mode allows it; \
-             an administrator creates /home/{user} with `dfs user add {user} --home`"
+             an administrator creates /home/{user} with `dfs user create {user} --home`"
         ),
     }
 }

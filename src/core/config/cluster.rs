@@ -112,7 +112,7 @@ impl Setting {
         let nearest = similar.into_iter().max_by(|a, b| a.0.total_cmp(&b.0));
         let hint = match nearest.filter(|(score, _)| *score >= SUGGESTION_SIMILARITY_MIN) {
             Some((_, known)) => format!("did you mean `{known}`?"),
-            None => "`dfs config show` lists the settings".into(),
+            None => "`dfs config get` lists the settings".into(),
         };
         Err(Error::usage(format!("unknown setting `{name}`")).hint(hint))
     }
@@ -359,7 +359,7 @@ mod tests {
     fn a_wrong_name_gets_the_next_step() {
         let hint = |name| Setting::named(name).unwrap_err().to_string();
         assert!(hint("ofline-after").contains("did you mean `offline_after`?"));
-        assert!(hint("xyz").contains("`dfs config show`"));
+        assert!(hint("xyz").contains("`dfs config get`"));
         assert!(hint("lease_reads").contains("a setting of each node"));
         assert!(hint("window").contains("[client]"));
     }

@@ -69,9 +69,9 @@ impl WatchEnd {
 
     pub(super) fn hint(self) -> &'static str {
         match self {
-            Self::Incomplete => "take the revision from `dfs ls -R --json`",
+            Self::Incomplete => "take the revision from `dfs ls -r --json`",
             Self::Removed | Self::Renamed => "watch a directory above it to follow such changes",
-            Self::TooMany => "watch a common ancestor with --recursive instead",
+            Self::TooMany => "watch a common ancestor with -r instead",
             _ => {
                 "list it again with `dfs ls --json`, and watch from the `revision` of that listing"
             }

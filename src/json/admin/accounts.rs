@@ -43,7 +43,7 @@ impl<'a> UserJson<'a> {
     }
 }
 
-/// The result of `dfs user add`.
+/// The result of `dfs user create`.
 #[derive(Serialize, ToSchema)]
 #[schema(as = AddedUser)]
 pub struct AddedUserJson<'a> {
@@ -81,7 +81,7 @@ pub struct GroupJson {
     pub name: String,
     #[schema(value_type = u32)]
     pub gid: Gid,
-    /// Absent after `add`, which may have found the group with members.
+    /// Absent after `create`, which may have found the group with members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Vec<String>>,
 }

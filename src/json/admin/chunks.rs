@@ -8,7 +8,7 @@ use dfs_proto::{
 use serde::Serialize;
 
 json_view! {
-    /// The document of `dfs ring show`.
+    /// The document of `dfs ring get`.
     pub struct RingJson(it: RingInfo) {
         "epochs": it.epochs,
         "shares": Vec::from_iter(it.shares.iter().map(ShareJson)),
@@ -112,7 +112,7 @@ pub struct UploadJson<'a> {
     pub expires: String,
 }
 
-/// The result of `dfs upload abort`.
+/// The result of `dfs upload rm`.
 #[derive(Serialize)]
 pub struct AbortedJson<'a> {
     pub dry_run: bool,

@@ -34,7 +34,7 @@ const QUARANTINE_DIR: &str = "meta.damaged";
 const SECOND_QUARANTINE_DIR: &str = "meta.damaged.again";
 
 /// Hint for a node whose metadata cannot be read at all.
-const REJOIN_HINT: &str = "if the cluster has other nodes, remove this one (`dfs node remove N \
+const REJOIN_HINT: &str = "if the cluster has other nodes, remove this one (`dfs node rm N \
     --force`) and join again with an empty directory";
 
 /// Terminates the process after a commit found corruption. Unlike after a failed sync, a restart is

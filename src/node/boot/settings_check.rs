@@ -121,7 +121,7 @@ impl Node {
             {
                 tracing::warn!(
                     "node {id} had this node's address; if its data is lost, remove it with `dfs \
-                     node remove {id} --force`"
+                     node rm {id} --force`"
                 );
             }
         }

@@ -350,7 +350,7 @@ fn ensure_enough_nodes(
     let why =
         format!("without node {node} there would be {left} for {copies} copies of each chunk");
     Err(Error::new(Code::Conflict, why)
-        .hint("join another node first, or remove it with `dfs node remove --force`"))
+        .hint("join another node first, or remove it with `dfs node rm --force`"))
 }
 
 /// Checks that every group keeps a quorum without a node that is removed by force; otherwise the

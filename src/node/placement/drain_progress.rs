@@ -68,7 +68,7 @@ fn obstacles(view: &ClusterState, heartbeats: &[LastHeartbeat], draining: NodeId
             if is_owed || has_replicas {
                 found.push(format!(
                     "node {node} is down and cannot take over; start it, or remove it with `dfs \
-                     node remove --force {node}`"
+                     node rm --force {node}`"
                 ));
             }
             continue;

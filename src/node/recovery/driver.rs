@@ -62,7 +62,7 @@ impl Recovery {
         let is_repeated = lost.is_subset(&ban.lost) && (is_open || !lost.is_empty());
         if groups.is_empty() && !is_repeated {
             let why = "every group still has a majority, so there is nothing to recover";
-            let hint = "to give up a node, use `dfs node remove NODE --force`";
+            let hint = "to give up a node, use `dfs node rm NODE --force`";
             return Err(Error::new(Code::Conflict, why).hint(hint));
         }
         if !groups.is_empty() {

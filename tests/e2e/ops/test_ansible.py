@@ -136,6 +136,6 @@ def test_an_emptied_first_machine_never_creates_a_second_cluster(rack):
     assert "Mount its disk" in rack.play(release, status=2)
     first.run("systemctl disable --now dfs")
     assert "include one that has" in rack.play(release, "--limit", "store-1", status=2)
-    rack.hosts[1].run(f"{ADMIN} node remove 1 --force --yes")
+    rack.hosts[1].run(f"{ADMIN} node rm 1 --force --yes")
     rack.play(release)
     assert rack.nodes("node", "name") == ["2 store-2", "3 store-3", "4 store-1"]

@@ -75,10 +75,10 @@ def add_unusual_entries(tree, owner):
 def configure(cluster):
     """Adds accounts with gaps between their automatic ids. Returns the uid and gid of one."""
     for command in [
-        "group add gone",
-        "group add staff --gid 50",
-        "user add eve",
-        "user add ann --group dev --group staff",
+        "group create gone",
+        "group create staff --gid 50",
+        "user create eve",
+        "user create ann --group dev --group staff",
         "user set ann --requests 500",
         "user rm --yes eve",
         "group rm --yes gone",
@@ -98,7 +98,7 @@ def configuration_of(cluster):
         (user["name"], user["uid"]) if user["revoked"] else user | {"certificates": None}
         for user in cluster.json("user", "ls")
     ]
-    commands = ["group ls", "config show user_shards", "config show chunk_size", "policy get /logs"]
+    commands = ["group ls", "config get user_shards", "config get chunk_size", "policy get /logs"]
     etag = cluster.s3().head_object(Bucket="objects", Key="multipart")["ETag"]
     return users, etag, [cluster.json(*command.split()) for command in commands]
 

@@ -191,7 +191,7 @@ def test_nodes_fail_join_and_leave_during_a_rotation(new_cluster):
     early_token = cluster.token("--user", "bob")
     third.kill()
     error = cluster.dfs("--timeout", "8s", "ca", "rotate", status=UNAVAILABLE).stderr.decode()
-    assert f"node {third.id}" in error and "dfs node remove" in error
+    assert f"node {third.id}" in error and "dfs node rm" in error
     assert (show(cluster)["phase"], show(cluster)["pending_nodes"]) == ("trusting", [third.id])
     cluster.dfs("ca", "rotate", "--finish", status=CONFLICT)
     cluster.add_node()

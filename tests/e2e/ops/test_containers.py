@@ -157,5 +157,5 @@ def test_the_compose_file_survives_new_addresses_and_a_lost_volume(host, tmp_pat
     for name, port in zip(NODES, [7480, 7482, 7484], strict=True):
         assert host.s3("GET", port) == "content"
         assert "s3" in host.podman(f"exec {name} dfs ls /").stdout
-    host.podman(f"exec {NODES[0]} dfs node remove 1 --force")
+    host.podman(f"exec {NODES[0]} dfs node rm 1 --force")
     until(is_replicated, "the cluster is healthy again", 180, 0.5)

@@ -251,7 +251,7 @@ def test_a_node_joins_and_stays_stopped_after_its_removal(host):
     # The cluster keeps its quorum only with a third node.
     token = host.run("dfs token create -q").stdout.strip()
     host.run(f"{serve} --data /root/third --listen 127.0.0.1:7442 --join 127.0.0.1:7441 --token {token}")
-    remove = "dfs node remove 2 --force --yes"
+    remove = "dfs node rm 2 --force --yes"
     until(lambda: host.run(remove, status=None).returncode == 0, "the node is removed", interval=1)
     until(lambda: host.service("ActiveState") == "failed", "the removed node stops")
     assert host.service("ExecMainStatus") == "5"

@@ -122,7 +122,7 @@ def test_a_subdirectory_adds_object_lock_but_overrides_nothing(cluster):
     assert settings(cluster, "/t") == [("off", None), (False, None), (0, None), (None, None)]
     script = """
         policy set /t --versioning suspended; 4 policy set /t/d --versioning enabled
-        policy set / --versioning enabled; config set -y keep_versions 5; config unset -y keep_versions
+        policy set / --versioning enabled; config set -y keep_versions 5; config rm -y keep_versions
         2 policy set /t/d --retain-for 1d; 2 policy set /t/d --object-lock --versioning suspended
         policy set /t/d --object-lock --retain-for 1d --retention-mode compliance
         policy set /t/d --object-lock --retain-for 1s; policy set /t/d --object-lock; policy set /t/d --reset

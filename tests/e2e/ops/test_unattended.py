@@ -144,7 +144,7 @@ def test_nodes_start_in_any_order_and_a_wiped_founder_joins(site):
     wipe(founder)
     founder.start()
     assert (founder.id, clusters_created(site)) == (4, 1)
-    assert "dfs node remove 1" in founder.log()
+    assert "dfs node rm 1" in founder.log()
     # A client without an identity uses the node's directory.
     site.env |= {"HOME": str(site.dir / "empty"), "DFS_DATA": str(founder.data)}
     assert site.dfs("cat", "/s3/one/k").stdout == b"v"

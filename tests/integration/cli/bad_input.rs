@@ -98,7 +98,12 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
                 "conflict",
                 "use get -r to download a directory",
             ),
-            (&["get", "/f", "f"], 4, "exists", "use -f to replace it"),
+            (
+                &["get", "/f", "f"],
+                4,
+                "exists",
+                "use --overwrite to replace it",
+            ),
             (&["get", "/f", "there"], 4, "conflict", "a local directory"),
             (
                 &["get", "/f", "none/x"],

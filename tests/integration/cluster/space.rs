@@ -164,7 +164,7 @@ fn the_parts_add_up_to_what_the_nodes_store() {
     assert!(would.contains("(500KiB)"), "{would}");
 
     // Only the nodes know of the chunks that an aborted upload leaves.
-    dfs(&cluster, "upload abort /shard/native").ok();
+    dfs(&cluster, "upload rm /shard/native").ok();
     until(HEALTHY_WITHIN, "the chunks are unreferenced", || {
         dfs(&cluster, "--json gc").json()["unreferenced"] == NATIVE_BYTES
     });
@@ -290,22 +290,22 @@ fn uploads_are_listed_and_aborted_by_their_owners_and_administrators() {
 
     let listed = dfs(&cluster, "--json upload ls /open").json();
     let id = listed[0]["id"].as_str().unwrap();
-    dfs(&cluster, &format!("--identity bob upload abort {id}")).fails(3);
-    dfs(&cluster, "upload abort /elsewhere").fails(3);
-    dfs(&cluster, "upload abort").fails(2);
-    let none = dfs(&cluster, "upload abort --older 1h").ok();
+    dfs(&cluster, &format!("--identity bob upload rm {id}")).fails(3);
+    dfs(&cluster, "upload rm /elsewhere").fails(3);
+    dfs(&cluster, "upload rm").fails(2);
+    let none = dfs(&cluster, "upload rm --older 1h").ok();
     assert_eq!(none, "aborted 0 uploads (0B)\n");
     assert_eq!(abort_if_idle(&cluster), Err(Code::Conflict));
-    let would = dfs(&cluster, "--json upload abort --older 0 --dry-run").json();
+    let would = dfs(&cluster, "--json upload rm --older 0 --dry-run").json();
     assert_eq!(would["bytes"], NATIVE_BYTES + PART_BYTES);
     assert_eq!(list(""), both);
 
-    dfs(&cluster, &format!("upload abort {id}")).ok();
+    dfs(&cluster, &format!("upload rm {id}")).ok();
     drop(writer.stdin.take());
     let error = command_result(writer.wait_with_output().unwrap()).fails(3);
     assert!(error.contains("aborted"), "{error}");
     dfs(&cluster, "stat /open/native").fails(3);
-    dfs(&cluster, "--identity bob upload abort /").ok();
+    dfs(&cluster, "--identity bob upload rm /").ok();
     assert_eq!(list(""), both[..0]);
     dfs(&cluster, "fsck").ok();
 }
@@ -318,7 +318,7 @@ mod slow {
         let cluster = start(1);
         abandon_upload(&cluster, "/shard/native");
         start_multipart(&cluster, "/shard/parts");
-        dfs(&cluster, "upload abort /shard/parts").ok();
+        dfs(&cluster, "upload rm /shard/parts").ok();
         let mut freed = 0;
         until(Duration::from_secs(180), "the garbage is freed", || {
             let gc = dfs(&cluster, "--json gc --now").json();

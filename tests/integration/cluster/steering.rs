@@ -55,7 +55,7 @@ fn an_operator_checks_a_stop_drains_by_name_and_shortens_the_offline_time() {
     assert!((1 << 19..2 << 20).contains(&moved), "{plan}");
     assert_eq!(state_of(&cluster, 3), "online");
     dfs(&cluster, "node drain old --wait").ok();
-    dfs(&cluster, "node remove old").ok();
+    dfs(&cluster, "node rm old").ok();
     cluster.kill(3);
     dfs(&cluster, "node drain 3 --dry-run").fails(4);
 
@@ -84,7 +84,7 @@ fn settings_take_effect_without_a_restart_and_dry_runs_change_nothing() {
     let index = cluster.add("n0", &free_address(), &[]);
     cluster.first_start(index);
     let values = |cluster: &Cluster, key: &str| {
-        dfs(cluster, &format!("--json config show {key}")).json()["settings"][0]["values"].clone()
+        dfs(cluster, &format!("--json config get {key}")).json()["settings"][0]["values"].clone()
     };
     let own = json!([{"value": 0, "origin": "node", "nodes": [1]}]);
     assert_eq!(values(&cluster, "split_entries"), own);
@@ -120,7 +120,7 @@ fn settings_take_effect_without_a_restart_and_dry_runs_change_nothing() {
     dfs(&cluster, "config set grace 0").ok();
     dfs(&cluster, "rm /t/0/0").ok();
     dfs(&cluster, "undelete /t/0/0").fails(3);
-    dfs(&cluster, "config unset grace").ok();
+    dfs(&cluster, "config rm grace").ok();
     assert_eq!(values(&cluster, "grace")[0]["origin"], "default");
     assert_eq!(values(&cluster, "keep_versions")[0]["value"], 3);
 
@@ -131,7 +131,7 @@ fn settings_take_effect_without_a_restart_and_dry_runs_change_nothing() {
     cluster.run(index);
     assert_eq!(dfs(&cluster, "--json node ls").json()[0]["name"], "first");
     assert_eq!(values(&cluster, "split_entries")[0]["origin"], "cluster");
-    dfs(&cluster, "config unset split_entries").ok();
+    dfs(&cluster, "config rm split_entries").ok();
     assert_eq!(values(&cluster, "split_entries"), own);
     // Stopping the node has flushed its audit log.
     let audit = cluster.members[index].data.join("audit/admin.log");

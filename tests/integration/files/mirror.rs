@@ -209,9 +209,13 @@ fn owners_are_matched_by_name_and_a_user_can_mirror() {
     script(&a, "policy set / --keep-versions 77");
     script(
         &a,
-        "user add bob --uid 2002; put text /bobs; chown bob /bobs",
+        "user create bob --uid 2002; put text /bobs; chown bob /bobs",
     );
-    assert!(mirror(&a, "/ /site").fails(10).contains("dfs user add bob"));
+    assert!(
+        mirror(&a, "/ /site")
+            .fails(10)
+            .contains("dfs user create bob")
+    );
     dfs(&b, "stat /site/bobs").fails(3);
 
     // What one failed run has written, and the next cannot replace, is no foreign change.
@@ -220,7 +224,7 @@ fn owners_are_matched_by_name_and_a_user_can_mirror() {
         mirror(&a, "/ /site").fails(10);
         assert_eq!(mirror_snapshots(&a, "/").len(), 2);
     }
-    script(&b, "user add bob");
+    script(&b, "user create bob");
     mirror(&a, "/ /site").ok();
     assert_eq!(mirror_snapshots(&a, "/").len(), 1);
     assert!(!dfs(&b, "policy get /site/ann").ok().contains("77"));

@@ -79,7 +79,7 @@ fn a_backup_of_0_31_restores_into_a_cluster_with_its_attributes_and_accounts() {
         ("user ls", "/2/requests_per_second", json!(500)),
         ("user ls", "/3/revoked", json!(true)),
         (
-            "config show user_shards",
+            "config get user_shards",
             "/settings/0/values/0/value",
             json!(7),
         ),

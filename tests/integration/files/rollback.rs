@@ -52,7 +52,7 @@ pub fn script(node: &Node, lines: &str) {
 pub fn add_ann(node: &Node, uid: u32) {
     script(
         node,
-        &format!("user add ann --uid {uid}; mkdir /ann; chown ann /ann"),
+        &format!("user create ann --uid {uid}; mkdir /ann; chown ann /ann"),
     );
     let token = dfs(node, "-q token create --client --user ann").ok();
     script(

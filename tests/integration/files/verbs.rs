@@ -340,7 +340,7 @@ fn modes_and_owners_change_recursively_without_following_links() {
     assert_eq!(all("uid"), "1234 1234 1234 1234 0");
     assert_eq!(sh.field("/t/shard", "group"), "99");
     assert_eq!(sh.field("/t/shard/run", "mode"), "0755");
-    sh.ok("user add ann --uid 1234");
+    sh.ok("user create ann --uid 1234");
     assert_eq!(sh.field("/t/data", "owner"), "ann");
     sh.ok("chown ann /outside");
     assert_eq!(sh.ok("find / --owner ann --type f").lines().count(), 3);

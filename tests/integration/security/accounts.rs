@@ -32,11 +32,11 @@ fn log_in(cluster: &Cluster, name: &str) -> String {
 fn a_user_gets_a_home_groups_and_limits() {
     let cluster = Cluster::start(1);
     let dfs = |line: &str| dfs(&cluster, line);
-    dfs("user add ann --group staff").ok();
-    assert!(log_in(&cluster, "ann").contains("`dfs user add ann --home`"));
+    dfs("user create ann --group staff").ok();
+    assert!(log_in(&cluster, "ann").contains("`dfs user create ann --home`"));
     for _ in 0..2 {
         assert_eq!(
-            dfs("--json user add ann --home").json()["home"],
+            dfs("--json user create ann --home").json()["home"],
             "/home/ann"
         );
     }
@@ -44,10 +44,10 @@ fn a_user_gets_a_home_groups_and_limits() {
     dfs("--identity ann mkdir /home/ann/work").ok();
     assert_eq!(dfs("--json stat /home").json()["owner"], "admin");
     dfs("mkdir /home/bob").ok();
-    assert!(dfs("user add bob --home").fails(4).contains("dfs chown"));
+    assert!(dfs("user create bob --home").fails(4).contains("dfs chown"));
 
     dfs("user set ann --add-group dev").fails(3);
-    dfs("group add dev --gid 500").ok();
+    dfs("group create dev --gid 500").ok();
     dfs("user set ann --add-group dev --requests 900 --bytes 8MiB").ok();
     let ann = &dfs("--json user ls").json()[1];
     assert_eq!(ann["bytes_per_second"], 8 << 20);
@@ -63,7 +63,7 @@ fn a_user_gets_a_home_groups_and_limits() {
         json!(["ann", "staff", ["dev"], "/home/ann", 900])
     );
     for line in [
-        "group add x",
+        "group create x",
         "group rm dev",
         "user set ann --requests 0",
         "token ls",
@@ -72,7 +72,7 @@ fn a_user_gets_a_home_groups_and_limits() {
     }
     dfs("group rm staff").fails(4);
     dfs("user rm admin --dry-run").fails(4);
-    dfs("node remove 1 --dry-run").fails(4);
+    dfs("node rm 1 --dry-run").fails(4);
     for line in ["group rm dev --dry-run", "user rm ann --dry-run"] {
         assert!(dfs(line).ok().starts_with("dry run: would remove"));
     }
@@ -104,7 +104,11 @@ fn a_change_of_groups_holds_on_an_open_connection() {
     let cluster = Cluster::start(1);
     let dfs = |line: &str| dfs(&cluster, line).ok();
     log_in(&cluster, "ann");
-    for line in ["group add dev", "mkdir -p /dev/a", "chown admin:dev /dev"] {
+    for line in [
+        "group create dev",
+        "mkdir -p /dev/a",
+        "chown admin:dev /dev",
+    ] {
         dfs(line);
     }
     dfs("chmod 750 /dev");

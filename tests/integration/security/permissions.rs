@@ -11,7 +11,7 @@ impl Shared {
     fn start() -> Shared {
         let shared = Shared(Node::start());
         for name in ["ann", "bob"] {
-            shared.admin(&format!("user add {name} --group staff --home"));
+            shared.admin(&format!("user create {name} --group staff --home"));
             let token = shared.admin(&format!("token create --user {name}"));
             let login = format!("login {} --token {token}", shared.0.address);
             shared.run(name, &login).ok();

@@ -1,4 +1,4 @@
-//! The ids of users and groups, from `dfs user add` or a first login to the owner of a file.
+//! The ids of users and groups, from `dfs user create` or a first login to the owner of a file.
 
 use crate::support::cluster::Cluster;
 use serde_json::json;

@@ -20,7 +20,7 @@ const RENEWAL_TIME: Duration = CLIENT_POLL_INTERVAL.saturating_mul(3);
 
 const GET_EXAMPLES: &str = "\
 # Show the CAs, and the nodes and users that a rotation waits for
-dfs ca show";
+dfs ca get";
 
 const ROTATE_EXAMPLES: &str = "\
 # Give all nodes certificates from a new CA
@@ -122,7 +122,7 @@ async fn finish(
 ) -> Outcome {
     let conflict = |why: &str| {
         Err(Error::new(Code::Conflict, why)
-            .hint("run `dfs ca rotate` until it succeeds; `dfs ca show` names what it waits for")
+            .hint("run `dfs ca rotate` until it succeeds; `dfs ca get` names what it waits for")
             .into())
     };
     match status.step {

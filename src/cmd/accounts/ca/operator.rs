@@ -118,8 +118,12 @@ fn stalled(status: &CaStatus) -> Error {
         return Error::unavailable("the CA rotation makes no progress")
             .hint("see `dfs status --workers`");
     }
-    Error::unavailable(format!("the CA rotation is waiting for {}", describe_pending(status))).hint(
-        "start each such node, or remove it with `dfs node remove NODE`; the rotation then continues, \
+    Error::unavailable(format!(
+        "the CA rotation is waiting for {}",
+        describe_pending(status)
+    ))
+    .hint(
+        "start each such node, or remove it with `dfs node rm NODE`; the rotation then continues, \
          and this command follows it again",
     )
 }

@@ -104,7 +104,7 @@ pub fn lifecycle_day(day_ms: u64) -> Option<Finding> {
     (day_ms < setting.default_value()).then(|| {
         let day = setting.format(day_ms);
         let message = format!("lifecycle_day is {day}, so the rules of all buckets delete early");
-        let hint = "after the test, run `dfs config unset lifecycle_day`";
+        let hint = "after the test, run `dfs config rm lifecycle_day`";
         Check::Settings.finding(Level::Warning, "cluster", message, hint)
     })
 }

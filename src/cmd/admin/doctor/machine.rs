@@ -113,7 +113,7 @@ pub fn for_node(subject: &str, facts: &MachineFacts) -> Vec<Finding> {
 /// Says what encrypts each directory, and warns if that contradicts the setting `encrypted_disks`.
 pub fn encryption(subject: &str, facts: &EncryptionFacts) -> Vec<Finding> {
     let hint = "S3 reports all objects as encrypted; unless the hardware or the hypervisor encrypts \
-                this disk, replace it with an encrypted one, or run `dfs config unset encrypted_disks`";
+                this disk, replace it with an encrypted one, or run `dfs config rm encrypted_disks`";
     let evaluate = |(path, found): &(String, Encryption)| {
         let message = match found {
             Encryption::DmCrypt => format!("{path} is encrypted by dm-crypt"),

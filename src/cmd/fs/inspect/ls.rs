@@ -28,7 +28,7 @@ dfs ls -l '/photos/*.jpg'
 dfs ls -lh --sort size --limit 10 /photos
 
 # List a whole tree as one JSON document per line
-dfs ls -R --json --stream /photos";
+dfs ls -r --json --stream /photos";
 
 /// List the contents of directories
 ///

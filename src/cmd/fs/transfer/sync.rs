@@ -18,7 +18,7 @@ const EXAMPLES: &str = "\
 dfs sync photos dfs:/photos
 
 # See what an exact mirror would change and remove
-dfs sync --delete --dry-run site dfs:/www/site
+dfs sync --delete -n site dfs:/www/site
 
 # Restore a tree with its owners, as root, comparing every file's content
 dfs sync -a --checksum dfs:/backup/home /home

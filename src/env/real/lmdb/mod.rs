@@ -472,7 +472,7 @@ fn open_error(path: &Path, error: &heed::Error) -> Error {
 }
 
 /// Hint for a database that is unusable.
-const REJOIN_HINT: &str = "if the cluster has other nodes, remove this one (`dfs node remove N --force`) \
+const REJOIN_HINT: &str = "if the cluster has other nodes, remove this one (`dfs node rm N --force`) \
      and join again with an empty directory";
 
 fn commit_error(error: &heed::Error) -> Error {

@@ -44,7 +44,7 @@ impl Meta {
             caller.user
         );
         if gid.is_none() {
-            commands = format!("`dfs group add {OBJECT_LOCK_GROUP}` and {commands}");
+            commands = format!("`dfs group create {OBJECT_LOCK_GROUP}` and {commands}");
         }
         Err(Error::new(Code::Denied, why).hint(format!("ask an administrator to run {commands}")))
     }

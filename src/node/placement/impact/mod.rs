@@ -1,5 +1,5 @@
 //! What a change of the nodes would move and put at risk. One calculation serves the dry runs of
-//! `dfs node drain`, `remove` and `weight`, and `dfs node ok-to-stop`.
+//! `dfs node drain`, `rm` and `weight`, and `dfs node ok-to-stop`.
 //!
 //! - `collect`: asks the nodes for their state, and runs the calculation.
 //! - `survey`: that state, and the change that is applied to it.

@@ -80,8 +80,8 @@ fn ca_rotation(facts: &Facts<'_>) -> Option<HealthCheck> {
     };
     let what = format!("a CA rotation is unfinished, so the {old} CA is still trusted");
     let hint = match rotation.step {
-        Step::Ready => "check the users in `dfs ca show`, then run `dfs ca rotate --finish`",
-        _ => "`dfs ca show` names the nodes that it waits for",
+        Step::Ready => "check the users in `dfs ca get`, then run `dfs ca rotate --finish`",
+        _ => "`dfs ca get` names the nodes that it waits for",
     };
     Some(warning("ca_rotation", "", what, hint))
 }

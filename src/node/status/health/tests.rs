@@ -242,5 +242,5 @@ fn a_code_is_degraded_below_its_width_and_unavailable_below_its_data_fragments()
     world.observed.offline.insert(NodeId(2));
     assert!(world.checks().contains(&"data_unavailable".into()));
     let checks = world.status().checks;
-    assert!(checks.iter().all(|it| !it.hint.contains("node remove")));
+    assert!(checks.iter().all(|it| !it.hint.contains("node rm")));
 }

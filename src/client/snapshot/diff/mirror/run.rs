@@ -274,7 +274,7 @@ impl MirrorRun<'_> {
             format!("cannot mirror to it, because {why}"),
         )
         .at(&self.target.root)
-        .hint("to take a snapshot of it and then overwrite it, use --force")
+        .hint("to take a snapshot of it and then overwrite it, use --overwrite")
     }
 
     /// Completes the snapshot of an interrupted run, if any, and then copies a new one.

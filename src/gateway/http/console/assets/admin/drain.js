@@ -78,7 +78,7 @@ function Start({ node, dryRun, error, onClose }) {
 function Progress({ node, drained, copied, total, replicas, obstacles, movedAt }) {
   if (drained) {
     return html`<${Notice} tone="good" title="Drained.">
-      <code>dfs node remove ${node.node}</code> removes it for good.
+      <code>dfs node rm ${node.node}</code> removes it for good.
     <//>`;
   }
   const stuck = Date.now() - movedAt > STUCK_MS ? obstacles : [];
