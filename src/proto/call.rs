@@ -13,7 +13,7 @@ mod chunk_read;
 mod chunk_repair;
 mod chunk_write;
 pub mod client;
-mod table;
+pub mod table;
 
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
@@ -46,7 +46,7 @@ pub use ca::{CipherOfCa, ManageCa, ReissueUser, StoreCaStep};
 pub use chunk_read::{GetChunk, WrongParity};
 pub use chunk_repair::{Missing, NameLostFiles, Referenced};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk, RelayChunk};
-pub use table::{ClientCall, PeerCall, wrong_kind};
+pub use table::{ClientCall, PeerCall};
 
 calls! {
     impl PeerCall;

@@ -115,9 +115,9 @@ macro_rules! calls {
                 match Self::unless_failed(response)? {
                     $wrapper => match $response {
                         $($responses::$arm $(($($items)*))? $({ $($fields)* })? => Ok($value),)+
-                        other => Err($crate::call::wrong_kind(stringify!($name), &other)),
+                        other => Err($crate::call::table::wrong_kind(stringify!($name), &other)),
                     },
-                    other => Err($crate::call::wrong_kind(stringify!($name), &other)),
+                    other => Err($crate::call::table::wrong_kind(stringify!($name), &other)),
                 }
             }
         }
