@@ -38,7 +38,7 @@ use crate::status::lost_files::LostFilesWorker;
 use crate::status::monitor::MonitorWorker;
 use crate::status::snapshots::SnapshotVitalsWorker;
 use crate::storage::KeyspaceGcWorker;
-use crate::txn::reconcile::ReconcileWorker;
+use crate::txn::lifecycle::reconcile::ReconcileWorker;
 use crate::txn::recovery::RecoveryWorker;
 use crate::txn::snapshots::worker::SnapshotWorker;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //! asked, and why those suffice.
 
 use crate::caller::Caller;
+use crate::meta::by_id::origin::SHARD_TIMEOUT;
 use crate::meta::component::Meta;
-use crate::meta::origin::SHARD_TIMEOUT;
 use crate::meta::write::user_scoped_session;
 use crate::txn::step::unexpected_rejection;
 use dfs_core::codec;

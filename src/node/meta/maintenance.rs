@@ -7,8 +7,12 @@
 //! Shards are served round-robin. Work that exceeds its time slice resumes as soon as the other
 //! shards have had theirs.
 
+pub(crate) mod sweep;
+
 use crate::meta::component::Meta;
-use crate::meta::sweep::{Expiring, ROWS_PER_VIEW, Sweep, propose_until_done, read_stale};
+use crate::meta::maintenance::sweep::{
+    Expiring, ROWS_PER_VIEW, Sweep, propose_until_done, read_stale,
+};
 use crate::replica::activity::{FULL_VISIT_INTERVAL, Visits};
 use crate::replica::group::Group;
 use crate::storage::GroupView;

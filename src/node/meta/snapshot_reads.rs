@@ -5,8 +5,8 @@
 //! has the snapshot's row. Otherwise it asks the leader. The reads of a batch travel together.
 
 use crate::caller::Caller;
+use crate::meta::by_id::origin::SHARD_TIMEOUT;
 use crate::meta::component::Meta;
-use crate::meta::origin::SHARD_TIMEOUT;
 use crate::storage::GroupView;
 use crate::txn::step::unexpected_rejection;
 use dfs_core::error::{Error, Reason, Result};

@@ -1,16 +1,20 @@
 //! Handler for client requests that change the namespace. Runs on the leader of the shard that owns
 //! the path.
 
+mod division;
+mod embedded;
+mod storage_policy;
+mod validate;
 mod versioning;
 
 use crate::caller::{Caller, Cancellation, cancelled};
 use crate::chunk::confirm::referenced_chunks;
 use crate::meta::component::Meta;
-use crate::meta::division::Division;
-use crate::meta::embedded::cut_embedded;
-use crate::meta::storage_policy::changes_storage;
 use crate::meta::turns::Turn;
-use crate::meta::validate::{count_extents, validate_mutation, verify_proofs};
+use crate::meta::write::division::Division;
+use crate::meta::write::embedded::cut_embedded;
+use crate::meta::write::storage_policy::changes_storage;
+use crate::meta::write::validate::{count_extents, validate_mutation, verify_proofs};
 use crate::replica::group::Group;
 use crate::replica::group::clock::Leadership;
 use crate::txn::recall::{RecallWait, is_delegated};

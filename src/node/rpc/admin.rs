@@ -5,7 +5,7 @@
 use crate::auth::join::role_of;
 use crate::caller::Caller;
 use crate::cluster::view::ClusterState;
-use crate::meta::sweep::purge_deletions;
+use crate::meta::maintenance::sweep::purge_deletions;
 use crate::meta::write::ensure_leader;
 use crate::node::Node;
 use crate::placement::decommission::{Decommission, weight_changed_message};

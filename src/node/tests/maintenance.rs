@@ -1,6 +1,6 @@
 //! A shard's maintenance tasks, one time slice at a time.
 
-use crate::meta::sweep::{Expiring, Sweep};
+use crate::meta::maintenance::sweep::{Expiring, Sweep};
 use crate::tests::support::ops::purge;
 use crate::tests::support::script_client::{Client, send};
 use crate::tests::support::user::{User, eventually};

@@ -3,7 +3,7 @@
 use crate::cluster::discovery::RootViewWorker;
 use crate::tests::disk::log_corruption::{corrupt_log, has, killed_after_a_put};
 use crate::tests::{DIR, Stores, TestProcess, run};
-use crate::txn::reconcile::ReconcileWorker;
+use crate::txn::lifecycle::reconcile::ReconcileWorker;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, ClusterIncarnation, GroupId, NodeId, ReplicaId};
 use dfs_env::sim::SimDisk;

@@ -293,7 +293,7 @@ fn a_shard_with_many_deletions_merges_only_after_they_are_purged() {
     run(async {
         let process = start(&SimDisk::new(SEED)).await.unwrap();
         let shards = Runner::default()
-            .run::<crate::txn::reconcile::ReconcileWorker>(&process.node.coordinator);
+            .run::<crate::txn::lifecycle::reconcile::ReconcileWorker>(&process.node.coordinator);
         process.node.env.spawn.spawn("shards", shards);
         let mut client = SplitClient::default();
         client.submit(&process, "/a", mkdir("/a")).await.unwrap();
@@ -326,7 +326,7 @@ fn a_failed_split_for_a_rename_is_not_a_permanent_rejection() {
     run(async {
         let process = start(&SimDisk::new(SEED)).await.unwrap();
         let shards = Runner::default()
-            .run::<crate::txn::reconcile::ReconcileWorker>(&process.node.coordinator);
+            .run::<crate::txn::lifecycle::reconcile::ReconcileWorker>(&process.node.coordinator);
         process.node.env.spawn.spawn("shards", shards);
         let mut client = SplitClient::default();
         for dir in ["/a", "/a/d", "/a/d/s", "/t"] {

@@ -1,7 +1,7 @@
 //! Runs a script against a node and tracks what the client knows: which requests were acknowledged
 //! and which are in doubt. After a crash it resumes on a new `TestProcess` with the same requests.
 
-use crate::meta::sweep::{Expiring, Sweep};
+use crate::meta::maintenance::sweep::{Expiring, Sweep};
 use crate::tests::support::ops::mutation;
 use crate::tests::support::script::{RESERVED, Step, script};
 use crate::tests::support::tree_dump::{TreeDump, next_id};

@@ -108,7 +108,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// `busy` or `unavailable` if the target cannot take it now.
-    pub(super) async fn stage_piece(
+    pub(in crate::txn) async fn stage_piece(
         self: &Arc<Self>,
         target: GroupId,
         renumbering: &mut Renumbering,

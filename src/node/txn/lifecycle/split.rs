@@ -14,9 +14,9 @@ use crate::replica::state_machine::apply::BOOTSTRAP_POSITION;
 use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
+use crate::txn::lifecycle::reconcile::RECONCILE_INTERVAL;
 use crate::txn::plan::Obstacle;
 use crate::txn::recall::{RecallWait, is_delegated};
-use crate::txn::reconcile::RECONCILE_INTERVAL;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{REQUEST_TIMEOUT, USER_HOME_SHARDS_MAX};
@@ -39,11 +39,11 @@ const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const BUSY_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Average replicas per node at which automatic splits and those for snapshots stop. Each replica
 /// costs memory and heartbeats.
-pub(super) const REPLICAS_PER_NODE_MAX: usize = 1_000;
+pub(crate) const REPLICAS_PER_NODE_MAX: usize = 1_000;
 
 /// Decides against which of an ordinary user's limits a new shard counts.
 #[derive(Clone, Copy)]
-pub(super) enum SplitPurpose {
+pub(crate) enum SplitPurpose {
     General,
     /// It is the home shard of a directory's snapshots.
     Snapshots,
@@ -167,7 +167,7 @@ impl Coordinator {
     }
 
     /// Like [`Self::split_as_leader`], for any purpose.
-    pub(super) async fn split_for(
+    pub(crate) async fn split_for(
         self: &Arc<Self>,
         purpose: SplitPurpose,
         group: GroupId,
@@ -250,7 +250,7 @@ impl Coordinator {
     }
 
     /// Proposes a split or merge, unless the leadership has changed, and returns its result.
-    pub(super) async fn propose_boundary_change(
+    pub(crate) async fn propose_boundary_change(
         shard: &Group,
         leadership: Leadership,
         command: &Command,

@@ -6,7 +6,7 @@
 use dfs_proto::{Mutation, Op, OpResult, is_deferred};
 
 /// A request of which some operations are deferred.
-pub(super) struct Division<'a> {
+pub(crate) struct Division<'a> {
     mutation: &'a Mutation,
     /// One for each operation.
     pub results: Vec<OpResult>,

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between reconciliation checks.
-pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reconciles the shards that this node leads.
 #[derive(Default)]
@@ -121,7 +121,7 @@ impl Coordinator {
     }
 
     /// Registers a shard and its junction location with the root group.
-    pub(super) async fn register_shard(
+    pub(crate) async fn register_shard(
         &self,
         group: GroupId,
         parent: GroupId,

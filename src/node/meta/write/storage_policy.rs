@@ -8,7 +8,7 @@ use dfs_proto::{AllowLowerTolerance, Mutation, Op};
 use std::collections::BTreeSet;
 
 /// Returns whether an operation needs [`Meta::admit_storage_changes`].
-pub(super) fn changes_storage(op: &Op) -> bool {
+pub(crate) fn changes_storage(op: &Op) -> bool {
     matches!(op, Op::SetPolicy { set, .. } if set.sets_storage())
 }
 
@@ -19,7 +19,7 @@ impl Meta {
     /// # Errors
     /// `usage` for an invalid policy. `conflict` if a redundancy needs more nodes or survives fewer
     /// failures than the cluster.
-    pub(super) async fn admit_storage_changes(
+    pub(crate) async fn admit_storage_changes(
         &self,
         caller: &Caller,
         mutation: &Mutation,

@@ -16,7 +16,7 @@ use dfs_shard::schema::keys;
 use std::time::Duration;
 
 /// Rows scanned under one read view.
-pub(super) const ROWS_PER_VIEW: usize = 8_192;
+pub(crate) const ROWS_PER_VIEW: usize = 8_192;
 
 /// A kind of row that is dropped when its time has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,7 +159,7 @@ pub(crate) async fn purge_deletions(
 
 /// Proposes a maintenance task until its work is done, and at least once. Returns false if it
 /// reached the deadline first.
-pub(super) async fn propose_until_done(
+pub(crate) async fn propose_until_done(
     throttle: &ScanThrottle,
     shard: &Group,
     deadline: Duration,
@@ -177,7 +177,7 @@ pub(super) async fn propose_until_done(
 }
 
 /// Reads the locally applied state without a read barrier.
-pub(super) async fn read_stale<T: Send + 'static>(
+pub(crate) async fn read_stale<T: Send + 'static>(
     shard: &Group,
     read: impl FnOnce(&GroupView) -> Result<T> + Send + 'static,
 ) -> Result<T> {

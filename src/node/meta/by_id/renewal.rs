@@ -2,8 +2,8 @@
 //! checked again, so a running read ends within `TICKET_TTL_MS` of losing them.
 
 use crate::caller::Caller;
+use crate::meta::by_id::origin::SHARD_TIMEOUT;
 use crate::meta::component::Meta;
-use crate::meta::origin::SHARD_TIMEOUT;
 use crate::storage::GroupView;
 use crate::txn::step::unexpected_rejection;
 use dfs_core::error::{Code, Error, Reason, Result};

@@ -38,7 +38,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// The reason why one cannot be destroyed now. The caller retries.
-    pub(super) async fn destroy_purged_children(&self, shard: &Group) -> Result<bool> {
+    pub(crate) async fn destroy_purged_children(&self, shard: &Group) -> Result<bool> {
         let query = |view: &GroupView| {
             let early = read::header(view)?.release_early_before;
             let purged = read::shards_to_destroy(view)?.into_iter();

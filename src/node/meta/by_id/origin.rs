@@ -27,14 +27,14 @@ use std::time::Duration;
 
 /// Time that one shard has to respond; enough for an election. A reader in a minority is delayed
 /// by this much.
-pub(super) const SHARD_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const SHARD_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Meta {
     /// Returns the value of a page or page index; `None` if it has been dropped.
     ///
     /// Only leaders can tell that it is gone. But it never changes, so if they are unreachable,
     /// any local replica that has it will do.
-    pub(super) async fn find_immutable_record(
+    pub(crate) async fn find_immutable_record(
         &self,
         origin: Origin,
         key: Bytes,
@@ -82,7 +82,7 @@ impl Meta {
     }
 
     /// Applies a pin to every shard that may have pages of its version. Later splits copy it.
-    pub(super) async fn pin_everywhere(&self, pin: call::PinVersion) -> Result<()> {
+    pub(crate) async fn pin_everywhere(&self, pin: call::PinVersion) -> Result<()> {
         let at = |origin| call::PinVersion {
             origin,
             ..pin.clone()
@@ -172,7 +172,7 @@ impl Meta {
 
     /// Returns true if the root group confirms that a shard is destroyed. The root group is not
     /// asked about a shard whose location it still reports.
-    pub(super) async fn is_destroyed(&self, shard: GroupId) -> bool {
+    pub(crate) async fn is_destroyed(&self, shard: GroupId) -> bool {
         if self.cluster.location(shard).is_some() {
             return false;
         }

@@ -38,10 +38,10 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRIES_EXPECTED_FOR: Duration = Duration::from_secs(120);
 
 /// The chunks that were cut from a request's embedded content.
-pub(super) type EmbeddedChunks = BTreeMap<ChunkId, (Bytes, Compression)>;
+pub(crate) type EmbeddedChunks = BTreeMap<ChunkId, (Bytes, Compression)>;
 
 /// The settings of the directories in other shards that a batch writes to; `None`: unknown.
-pub(super) type ForeignSettings = BTreeMap<DfsPath, Option<Settings>>;
+pub(crate) type ForeignSettings = BTreeMap<DfsPath, Option<Settings>>;
 
 impl Meta {
     /// Asks the other shards of an atomic batch for the settings of its embedded content. Returns
@@ -49,7 +49,7 @@ impl Meta {
     ///
     /// # Errors
     /// `unavailable` or `busy` if one of the shards does not respond.
-    pub(super) async fn foreign_settings(
+    pub(crate) async fn foreign_settings(
         &self,
         own: GroupId,
         mutation: &Mutation,
@@ -88,7 +88,7 @@ impl Meta {
     ///
     /// # Errors
     /// `unavailable` if too few nodes store one of them in time; `no_space`.
-    pub(super) async fn store_embedded(
+    pub(crate) async fn store_embedded(
         &self,
         shard: &Group,
         chunks: EmbeddedChunks,
@@ -125,7 +125,7 @@ impl Meta {
 ///
 /// # Errors
 /// `Reason::HashMismatch` if such a content does not have the hash that its writer claims.
-pub(super) fn cut_embedded(
+pub(crate) fn cut_embedded(
     shard: &Group,
     ops: &mut [Op],
     foreign: Option<&ForeignSettings>,

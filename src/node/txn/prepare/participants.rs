@@ -6,8 +6,8 @@ use crate::replica::group::proposer::{TxnStepResult, weight_of};
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::Denials;
+use crate::txn::prepare::transfer::Parts;
 use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
-use crate::txn::transfer::Parts;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::Ack;
 use dfs_proto::{LockTokens, Op, OpResult};
@@ -141,7 +141,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// As [`Self::execute_txn_step`]; `not_stored` for chunks that too few nodes have.
-    pub(super) async fn prepare_as_participant(
+    pub(in crate::txn) async fn prepare_as_participant(
         &self,
         shard: &Group,
         mut prepare: Box<Prepare>,

@@ -108,7 +108,7 @@ impl Coordinator {
     }
 
     /// Has a shard adopt the session slots of a child that is frozen by `txn`.
-    pub(super) async fn adopt_slots(
+    pub(crate) async fn adopt_slots(
         self: &Arc<Self>,
         shard: &Group,
         child: GroupId,

@@ -18,7 +18,7 @@ const EXTENSIONS_BYTES_MAX: usize = 2 * REQUEST_TOKENS_MAX * PATH_BYTES_MAX;
 ///
 /// # Errors
 /// `usage`; `denied` if it names a path at or below `.snap`.
-pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
+pub(crate) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     if !(1..=Mutation::ops_max(mutation.atomic)).contains(&mutation.ops.len()) {
         return Err(Reason::Invalid(Invalid::OpCount).into());
     }
@@ -81,7 +81,7 @@ fn clears_after_move(ops: &[Op]) -> bool {
 ///
 /// # Errors
 /// `usage` above the limit for one request.
-pub(super) fn count_extents(ops: &[Op]) -> Result<u64> {
+pub(crate) fn count_extents(ops: &[Op]) -> Result<u64> {
     let extents: usize = ops.iter().map(|op| op.extents().len()).sum();
     if extents > REQUEST_EXTENTS_MAX {
         return Err(Error::usage(format!(
@@ -95,7 +95,7 @@ pub(super) fn count_extents(ops: &[Op]) -> Result<u64> {
 ///
 /// # Errors
 /// `Reason::BadProof`, `Reason::TicketExpired`; `busy` if a proof's key has not arrived yet.
-pub(super) fn verify_proofs(
+pub(crate) fn verify_proofs(
     cluster: &Cluster,
     caller: &Caller,
     ops: &[Op],

@@ -24,7 +24,7 @@ const FREEZE_TIMEOUT: Duration = Duration::from_secs(1);
 const FROZEN_SHARDS_MAX: usize = 10_000;
 
 /// Rejects a change that would freeze this many shards, if they are too many.
-pub(super) fn ensure_freezable(shards: usize) -> Result<()> {
+pub(in crate::txn) fn ensure_freezable(shards: usize) -> Result<()> {
     if shards <= FROZEN_SHARDS_MAX {
         return Ok(());
     }
@@ -35,7 +35,7 @@ pub(super) fn ensure_freezable(shards: usize) -> Result<()> {
 impl Coordinator {
     /// Freezes these shards and their descendants, one level at a time, and adds them to
     /// `prepared`.
-    pub(super) async fn freeze_trees(
+    pub(in crate::txn) async fn freeze_trees(
         self: &Arc<Self>,
         shard: &Group,
         user: Uid,
@@ -80,7 +80,7 @@ impl Coordinator {
     /// # Errors
     /// `not_empty`; `locked`; `busy` while another change involves it; `unavailable` if it does not
     /// respond.
-    pub(super) async fn freeze(
+    pub(in crate::txn) async fn freeze(
         self: &Arc<Self>,
         coordinator: GroupId,
         user: Uid,
@@ -112,7 +112,11 @@ impl Coordinator {
     }
 
     /// Sends a step that freezes a shard. Fails like [`Self::freeze`].
-    pub(super) async fn send_freeze(&self, shard: GroupId, step: TxnStep) -> Result<TxnOutput> {
+    pub(in crate::txn) async fn send_freeze(
+        &self,
+        shard: GroupId,
+        step: TxnStep,
+    ) -> Result<TxnOutput> {
         // The shard's leader commits the step, perhaps with distant voters.
         let mut timeout = self.cluster.peers().with_round_trips(FREEZE_TIMEOUT);
         if needs_drain(&step) {
@@ -124,7 +128,7 @@ impl Coordinator {
     }
 
     /// Reports to the root group where a shard is attached; `None` means that it was removed.
-    pub(super) async fn report_junction_location(
+    pub(in crate::txn) async fn report_junction_location(
         &self,
         shard: GroupId,
         link: Option<&ParentLink>,
