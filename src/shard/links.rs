@@ -8,11 +8,12 @@ use crate::schema::keys;
 use crate::schema::records::{Entry, LoggedChange, PageIndex, encode};
 use crate::schema::reject::StepResult;
 use crate::state::caller::Caller;
+use crate::state::content::{blobs, pages};
 use crate::state::dir_delta::DirDelta;
 use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{blobs, changelog, checksum, entries, pages};
+use crate::state::{changelog, checksum, entries};
 use dfs_core::error::Result;
 use dfs_core::types::{
     ChangedRanges, Content, DfsPath, ErasedVersions, FileId, FileInfo, FileVersion, Generation,

@@ -7,8 +7,8 @@ use crate::schema::command::{
 use crate::schema::cross_shard::CrossShard;
 use crate::schema::keys;
 use crate::schema::records::{Header, encode};
+use crate::state::content::pages;
 use crate::state::dir_delta::attrs_hash;
-use crate::state::pages;
 use crate::state::subtree::{self, SubtreeIter};
 use crate::state::write_batch::WriteBatch;
 use crate::{apply, check, read};

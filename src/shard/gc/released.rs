@@ -4,8 +4,9 @@ use crate::gc::task::Budget;
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::keys;
 use crate::schema::records::{Released, decode, encode};
+use crate::state::checksum;
+use crate::state::content::{blobs, pages, released};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{blobs, checksum, pages, released};
 use bytes::Bytes;
 use dfs_core::error::Result;
 

@@ -13,7 +13,7 @@ use crate::schema::quotas::PartBytes;
 use crate::schema::records::{Upload, decode};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::draft::{ContentWriter, Draft, Packing};
+use crate::state::content::draft::{ContentWriter, Draft, Packing};
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;

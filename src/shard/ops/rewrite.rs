@@ -8,7 +8,7 @@ use crate::ops::{access, write};
 use crate::schema::records::{Entry, LoggedChange, OldVersion};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::draft::{ContentWriter, Packing};
+use crate::state::content::draft::{ContentWriter, Packing};
 use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::versions;

@@ -6,7 +6,7 @@ use crate::ops::{access, uploads};
 use crate::schema::records::LoggedChange;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::draft::{self, ContentWriter, Draft, Packing};
+use crate::state::content::draft::{self, ContentWriter, Draft, Packing};
 use crate::state::permission::{READ, STICKY};
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;

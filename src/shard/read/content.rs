@@ -10,8 +10,8 @@ use crate::schema::keys;
 use crate::schema::records::{Page, PageIndex, Upload, decode};
 use crate::schema::steps::Principal;
 use crate::state::attrs::is_hidden_xattr;
+use crate::state::content::{blobs, draft, pages, released};
 use crate::state::permission::READ;
-use crate::state::{blobs, draft, pages, released};
 use dfs_core::error::{Reason, Result, VersioningReason};
 use dfs_core::types::{
     BlobId, Content, DfsPath, Extent, FileInfo, FileVersion, GroupId, PageId, PageRef, Revision,

@@ -10,53 +10,42 @@
 //! - `locate`: finds an entry by its id and a path that it once had.
 //! - `policy`: the policies and settings that apply to a path.
 //! - `quotas`: the quotas on a path, and below it.
-//! - `list`: directory listings.
+//! - `listing`: directories, buckets, searches, uploads and child shards, in pages.
 //! - `ranges`: the attributes of a directory that is divided by name range.
 //! - [`as_of`]: the reads at and below `.snap`.
-//! - `scan`: the keys of a bucket, in S3's order.
-//! - `find`: the entries of a tree that match a filter.
 //! - `content`: file versions, their contents and extended attributes.
-//! - `multipart`: multipart uploads and their parts.
-//! - `uploads`: the unfinished uploads of both kinds.
-//! - `shard_roots`: the child shards below a directory.
-//! - `metered`: bounds the lookups of such listings.
-//! - `space`: what holds the content of the shard.
-//! - `references`: the chunks that the shard refers to.
-//! - `due`, `changes`: find work for maintenance tasks.
-//! - `split_point`: chooses where to split a large shard.
+//! - `metered`: bounds the lookups of a listing.
+//! - `background`: the scans for maintenance, GC, `dfs df` and splits.
 
 pub mod as_of;
-mod changes;
+mod background;
 mod content;
-mod due;
-mod find;
-mod list;
+mod listing;
 mod locate;
 mod metered;
-mod multipart;
 mod paths;
 mod policy;
 mod quotas;
 mod ranges;
 mod records;
-mod references;
-mod scan;
-mod shard_roots;
-mod space;
-mod split_point;
 mod trace;
 mod unchecked;
-mod uploads;
 
-pub use changes::changes_due;
-pub use content::{
-    ResolvedContent, has_live_pins, page_at, page_extents, page_index, splits_after, upload,
-};
-pub use due::{
+pub use background::changes::changes_due;
+pub use background::due::{
     Due, VersionsWalk, deletions_due, dirs_due, has_retentions, history_due, is_own, leases_due,
     pins_due, released_due, retained_due, retentions_due, uploads_due,
 };
-pub use list::{ListQuery, Listing, RangePage, TrashListing, page_limit};
+pub use background::references::{
+    ReferencePage, are_referenced, known_chunks, references, staged_chunks,
+};
+pub use background::space::{walk_retained, walk_space};
+pub use background::split_point::{nearest_half, range_by_load, range_by_size, split_point};
+pub use content::{
+    ResolvedContent, has_live_pins, page_at, page_extents, page_index, splits_after, upload,
+};
+pub use listing::list::{ListQuery, Listing, RangePage, TrashListing, page_limit};
+pub use listing::uploads::{UploadFilter, unfinished_upload, unfinished_uploads};
 pub use locate::{Probe, Probed, Search, probe};
 pub use metered::Metered;
 pub use paths::{LookupResult, UserView, dir_path};
@@ -66,12 +55,8 @@ pub use records::{
     child_shards, deletions, header, parent_link, session_slot, shards_to_destroy, stats,
 };
 pub(crate) use records::{dir_record, owns_name};
-pub use references::{ReferencePage, are_referenced, known_chunks, references, staged_chunks};
-pub use space::{walk_retained, walk_space};
-pub use split_point::{nearest_half, range_by_load, range_by_size, split_point};
 pub use trace::{Trace, Traced, may_find_dir, trace};
 pub use unchecked::{deleted, list, lookup, policies, resolve, stat, versions, xattrs};
-pub use uploads::{UploadFilter, unfinished_upload, unfinished_uploads};
 
 pub use crate::state::intents::is_removed;
 pub use crate::state::resolve::strip_shard_prefix;

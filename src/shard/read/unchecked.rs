@@ -2,7 +2,7 @@
 //! must not reach an ordinary user.
 
 use crate::read::content::ResolvedContent;
-use crate::read::list::{ListQuery, Listing};
+use crate::read::listing::list::{ListQuery, Listing};
 use crate::read::paths::{LookupResult, UserView};
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, FileInfo, FileVersion, Policy, Xattrs};

@@ -2,8 +2,8 @@
 
 use crate::schema::command::Principal;
 use crate::schema::reject::{StepResult, reject};
-use crate::state::blobs;
 use crate::state::caller::Caller;
+use crate::state::content::blobs;
 use crate::state::permission::{SET_GID, STICKY, WRITE};
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;

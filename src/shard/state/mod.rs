@@ -6,9 +6,8 @@
 //! - `attrs`, `precondition`: the rules for attribute changes and for conditions.
 //! - [`permission`]: what the mode bits allow a user.
 //! - `dir_delta`, `checksum`: recursive stats and subtree checksums.
-//! - `blobs`, `pages`: the records that hold the content of files.
-//! - `draft`: edits a content.
-//! - `versions`, `released`: old versions, and the pages of dropped ones.
+//! - `content`: the records that hold the content of files, and their edits.
+//! - `versions`: old versions.
 //! - `caller`, `changelog`: the user who makes a change, and the row that records it.
 //! - `leases`: the tables of locks and advisory locks.
 //! - [`intents`], [`transactions`]: the locks and records of cross-shard transactions.
@@ -17,20 +16,17 @@
 //! - [`subtree`]: iterates over all records of a subtree.
 
 pub(crate) mod attrs;
-pub(crate) mod blobs;
 pub(crate) mod caller;
 pub(crate) mod changelog;
 pub(crate) mod checksum;
+pub(crate) mod content;
 pub(crate) mod dir_delta;
-pub(crate) mod draft;
 pub(crate) mod entries;
 pub mod intents;
 pub mod junctions;
 pub(crate) mod leases;
-pub(crate) mod pages;
 pub mod permission;
 pub(crate) mod precondition;
-pub(crate) mod released;
 pub(crate) mod resolve;
 pub mod snapshots;
 pub mod subtree;

@@ -18,7 +18,8 @@ use crate::schema::records::{
 };
 use crate::schema::reject::corrupt_record;
 use crate::schema::snapshots::Retained;
-use crate::state::{pages, versions};
+use crate::state::content::pages;
+use crate::state::versions;
 use crate::view::{KeyMap, ShardView};
 use bytes::Bytes;
 use dfs_core::error::Result;

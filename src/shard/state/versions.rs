@@ -14,9 +14,10 @@
 use crate::schema::keys;
 use crate::schema::records::{OldVersion, Released, decode, encode};
 use crate::schema::reject::corrupt_record;
+use crate::state::checksum;
+use crate::state::content::pages;
 use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{checksum, pages};
 use dfs_core::error::Result;
 use dfs_core::types::{
     Attrs, BlobId, Content, ErasedVersions, FileInfo, FileVersion, Inode, PageId, PageRef, Pages,

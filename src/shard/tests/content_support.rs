@@ -3,7 +3,7 @@
 use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
-use crate::state::pages;
+use crate::state::content::pages;
 use crate::testing::{TestShard, admin, create_snapshot, path, remove, write};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{

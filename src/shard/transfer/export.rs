@@ -11,8 +11,9 @@ use crate::schema::payload::{
 };
 use crate::schema::records::{Deleted, Entry, PageIndex, decode};
 use crate::schema::reject::{StepResult, corrupt_record, reject};
+use crate::state::content::{blobs, pages};
 use crate::state::leases::ranges;
-use crate::state::{blobs, pages, versions};
+use crate::state::versions;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};

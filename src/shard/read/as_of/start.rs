@@ -3,7 +3,7 @@
 
 use crate::read::as_of::progress::{PendingRead, ReadProgress, SnapshotAnswer, SnapshotQuery};
 use crate::read::as_of::reader::SnapshotReader;
-use crate::read::list::page_limit;
+use crate::read::listing::list::page_limit;
 use crate::read::paths::{LookupResult, UserView};
 use crate::schema::records::DirRecord;
 use crate::schema::snapshots::SnapshotRow;

@@ -6,7 +6,7 @@ use crate::read::as_of::progress::{
 };
 use crate::read::as_of::reader::SnapshotReader;
 use crate::read::content::{ResolvedContent, splits_after, without_hidden, without_users};
-use crate::read::list::{listed_bytes, page_limit};
+use crate::read::listing::list::{listed_bytes, page_limit};
 use crate::read::paths::may_read;
 use crate::read::records::dir_record;
 use crate::schema::keys;

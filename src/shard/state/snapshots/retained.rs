@@ -7,9 +7,9 @@
 use crate::schema::keys;
 use crate::schema::records::{Released, encode};
 use crate::schema::snapshots::Retained;
+use crate::state::content::{blobs, released};
 use crate::state::snapshots::table::newest_until;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{blobs, released};
 use dfs_core::error::Result;
 use dfs_core::types::{BlobId, ShardTime};
 use dfs_store::KeyspaceRead;

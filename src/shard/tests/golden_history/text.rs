@@ -3,7 +3,7 @@
 use crate::read::{self, LookupResult};
 use crate::schema::keys;
 use crate::schema::records::DirRecord;
-use crate::state::pages;
+use crate::state::content::pages;
 use crate::state::snapshots::home;
 use crate::tests::shards::shard_set::ShardSet;
 use dfs_core::error::Error;

@@ -3,7 +3,7 @@
 use crate::read::{self, ResolvedContent, UserView};
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
-use crate::state::pages;
+use crate::state::content::pages;
 use crate::testing::{mkdir, path, set_policy, write};
 use crate::tests::access::chmod;
 use crate::tests::content_support::data;

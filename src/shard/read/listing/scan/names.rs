@@ -1,6 +1,6 @@
 //! Pure: merges the entries of one directory with its marker rows, in the order of their keys.
 
-use crate::read::scan::entries::OrderedEntries;
+use crate::read::listing::scan::entries::OrderedEntries;
 use crate::schema::keys;
 use crate::schema::records::Entry;
 use crate::state::subtree::DirRow;

@@ -281,7 +281,7 @@ impl UserView<'_> {
 }
 
 /// Returns about how many bytes an entry takes in a page, without its name.
-pub(super) fn listed_bytes(entry: &Entry, stored_bytes: usize, with_attrs: bool) -> usize {
+pub(crate) fn listed_bytes(entry: &Entry, stored_bytes: usize, with_attrs: bool) -> usize {
     match entry {
         Entry::File { .. } if with_attrs => stored_bytes,
         Entry::Dir { .. } if with_attrs => stored_bytes + DIR_INFO_BYTES,

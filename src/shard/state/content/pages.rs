@@ -6,8 +6,9 @@
 use crate::schema::keys;
 use crate::schema::records::{Page, PageIndex, Reference, decode, encode};
 use crate::schema::reject::corrupt_record;
+use crate::state::checksum;
+use crate::state::content::blobs;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{blobs, checksum};
 use dfs_core::error::Result;
 use dfs_core::limits::{INLINE_BYTES_MAX, PAGE_EXTENTS_MAX};
 use dfs_core::types::{BlobId, ChunkId, Extent, PageId, PageRef, Pages, Uid};

@@ -9,7 +9,7 @@
 
 use crate::schema::records::Page;
 use crate::schema::reject::{StepResult, reject};
-use crate::state::pages::inline_bytes;
+use crate::state::content::pages::inline_bytes;
 use bytes::Bytes;
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::limits::{

@@ -2,8 +2,8 @@
 
 use crate::schema::records::Page;
 use crate::schema::reject::{OpError, StepResult};
-use crate::state::draft::edit::{Draft, Packing, PageSource, Part};
-use crate::state::pages;
+use crate::state::content::draft::edit::{Draft, Packing, PageSource, Part};
+use crate::state::content::pages;
 use bytes::Bytes;
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::limits::{

@@ -1,7 +1,7 @@
 //! Pure: searches the part of a tree that one shard has, in pages of bounded work. The result is
 //! that of listing every directory as the same user, including the errors.
 
-use crate::read::list::{listed_bytes, page_limit};
+use crate::read::listing::list::{listed_bytes, page_limit};
 use crate::read::paths::{UserView, dir_info, file_info};
 use crate::read::records::{dir_record, header, interval_at};
 use crate::schema::keys;

@@ -3,10 +3,10 @@
 use crate::schema::records::{Page, PageIndex, Released, Upload, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::draft::edit::{Draft, Packing, PageSource, Part};
+use crate::state::content::draft::edit::{Draft, Packing, PageSource, Part};
+use crate::state::content::{blobs, pages, released};
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::work_limits::bytes_as_extents;
-use crate::state::{blobs, pages, released};
 use dfs_core::error::Reason;
 use dfs_core::limits::INLINE_BYTES_MAX;
 use dfs_core::types::{Content, Extent, FileInfo, PageId, PageRef, Pages};

@@ -1,0 +1,14 @@
+//! Pure: the reads that return pages of entries.
+//!
+//! - `list`: a directory, and its trash.
+//! - `scan`: the keys of a bucket, in S3's order.
+//! - `find`: the entries of a tree that match a filter.
+//! - `multipart`: multipart uploads and their parts; `uploads`: the unfinished uploads of both kinds.
+//! - `shard_roots`: the child shards below a directory.
+
+mod find;
+pub(super) mod list;
+mod multipart;
+mod scan;
+mod shard_roots;
+pub(super) mod uploads;
