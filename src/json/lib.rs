@@ -7,15 +7,13 @@
 //! | `entry`, `listing` | files and directories, with their versioning and retentions; listings of entries, matches, versions and the trash |
 //! | `change`, `event` | the result of a change; an event of a watch |
 //! | `lock`, [`lock_token`] | locks, and the text of their tokens |
-//! | `status`, `error` | the state of the cluster; a failure |
+//! | `cluster/` | status, events, space, quotas, access keys and ready lines |
+//! | `error` | a failure |
 //! | [`name_range`] | the part of a directory that a shard has |
-//! | `key` | access keys, their users and their download links |
 //! | `transfer`, `xattr` | downloads, trees and syncs; extended attributes and bucket documents |
-//! | [`admin`], `ready` | the administrative verbs; the ready lines of servers |
+//! | [`admin`] | the administrative verbs |
 //! | `view` | defines the JSON form of a wire type |
-//! | `cluster_event` | the cluster's event log |
 //! | `snapshot`, `diff` | snapshots and their schedules; diffs, rollbacks and mirrors |
-//! | `space` | the capacity of the cluster, what uses it, and quotas |
 //! | [`backup`] | backups and their repositories |
 //! | [`batch`] | the operations of an atomic batch |
 //! | [`values`], `timestamp` | parses ETags, versions, read levels and owners; formats times |
@@ -24,19 +22,15 @@ pub mod admin;
 pub mod backup;
 pub mod batch;
 mod change;
-mod cluster_event;
+mod cluster;
 mod diff;
 mod entry;
 mod error;
 mod event;
-mod key;
 mod listing;
 mod lock;
 pub mod lock_token;
-mod ready;
 mod snapshot;
-mod space;
-mod status;
 mod timestamp;
 mod transfer;
 pub mod values;
@@ -44,21 +38,23 @@ mod view;
 mod xattr;
 
 pub use change::{Applied, ChangedJson, OpResultJson, OpStatusJson, OutputJson, PutJson};
-pub use cluster_event::{ClusterEventJson, ClusterEventsJson};
+pub use cluster::cluster_event::{ClusterEventJson, ClusterEventsJson};
+pub use cluster::key::{CallerJson, KeyJson, KeysJson, LinkJson};
+pub use cluster::ready::{
+    DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson,
+};
+pub use cluster::space::quota::{OwnerUsageJson, QuotasJson};
+pub use cluster::space::{DfJson, DuJson, RedundancySpaceJson};
+pub use cluster::status::{LoadHistoryJson, StatusJson, name_range};
 pub use diff::{DiffFrame, MirrorJson, RollbackJson, SnapshotChangeJson};
 pub use entry::versioning::{RetentionChange, VersionLockJson, VersioningChange, VersioningJson};
 pub use entry::{EntryJson, StatJson, base_name, device, learn_names, link_target};
 pub use error::{ErrorDocument, ErrorJson, ProblemJson};
 pub use event::{EventJson, Revision, RevisionJson};
-pub use key::{CallerJson, KeyJson, KeysJson, LinkJson};
 pub use listing::{FindCountJson, FindPageJson, FindTrailer};
 pub use listing::{ListingJson, NotModifiedJson, Trailer, TrashJson, VersionsJson, version_state};
 pub use lock::{ListedLockJson, LockJson, LocksJson, ShownLock, Unlocked, lock_scopes, locks_on};
-pub use ready::{DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson};
 pub use snapshot::{ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson};
-pub use space::quota::{OwnerUsageJson, QuotasJson};
-pub use space::{DfJson, DuJson, RedundancySpaceJson};
-pub use status::{LoadHistoryJson, StatusJson, name_range};
 pub use timestamp::{Time, time};
 pub use transfer::{GetJson, ImportJson, SyncChangeJson, SyncJson, TreeJson};
 pub use values::text;

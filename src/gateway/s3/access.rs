@@ -16,9 +16,9 @@ use s3s::{S3Error, S3Result, s3_error};
 
 use crate::context::{Context, LEVEL, Shared, not_public};
 use crate::error::by_code;
+use crate::headers::lock::Lock;
+use crate::headers::{lock, tags};
 use crate::key::Key;
-use crate::lock::Lock;
-use crate::{lock, tags};
 
 /// Who has sent a request.
 pub(crate) struct Requester<'a> {

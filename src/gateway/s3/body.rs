@@ -17,8 +17,8 @@ use s3s::crypto::{Checksum as _, Md5};
 use s3s::dto::StreamingBlob;
 use s3s::{S3Error, S3Result, TrailingHeaders, s3_error};
 
-use crate::checksum::{Algorithm, Checksum, Hasher};
 use crate::error::{custom, not_implemented};
+use crate::headers::checksum::{Algorithm, Checksum, Hasher};
 
 /// The most bytes that one copy passes through the gateway, which is AWS's limit for any copy. They
 /// cost their client nothing, and holes do not even take space.

@@ -17,9 +17,9 @@ use s3s::{S3Error, S3ErrorCode, S3Result, dto, s3_error};
 use crate::error::{
     by_code, no_such_bucket, not_implemented, of_versioning, printable, to_s3, with_header,
 };
+use crate::headers::{etag, metadata, tags};
 use crate::key::Key;
 use crate::public::{self, Subject};
-use crate::{etag, metadata, tags};
 
 /// S3 promises that a read sees every write that was acknowledged before it.
 pub(crate) const LEVEL: ReadLevel = ReadLevel::Linearizable;

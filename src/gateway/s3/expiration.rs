@@ -8,8 +8,8 @@ use s3s::dto;
 use time::OffsetDateTime;
 
 use crate::context::Context;
+use crate::headers::tags;
 use crate::key::{Key, percent_encoded};
-use crate::tags;
 
 /// Returns `x-amz-expiration` for the current version of a key.
 pub(crate) fn of_object(

@@ -16,11 +16,9 @@
 //! | `expiration` | the headers that announce what lifecycle rules will do |
 //! | `context` | the access key of a request, and the paths that its names refer to |
 //! | `body` | a request body that verifies its length and checksums |
-//! | `metadata`, `tags`, `public` | headers, tags and `public-read` as extended attributes |
-//! | `lock` | retentions and legal holds as headers |
-//! | `encryption` | `x-amz-server-side-encryption`, which needs encrypted disks |
-//! | `conditions` | `If-Match` and its relatives |
-//! | `key`, `etag`, `checksum`, `error` | conversions between the values of S3 and of dfs |
+//! | `public` | `public-read` as an extended attribute |
+//! | `headers/` | metadata, tags, locks, conditions, ETags and checksums |
+//! | `key`, `error` | keys as paths; the errors of dfs as those of S3 |
 
 #![warn(missing_docs)]
 
@@ -28,24 +26,18 @@ mod access;
 mod acl;
 mod body;
 mod bucket;
-mod checksum;
-mod conditions;
 mod context;
-mod encryption;
 mod error;
-mod etag;
 mod expiration;
 mod guard;
 mod handlers;
+mod headers;
 mod key;
 mod list;
-mod lock;
-mod metadata;
 mod multipart;
 mod object;
 mod public;
 mod service;
-mod tags;
 
 pub use guard::fuzz_request;
 pub use object::imported;

@@ -14,10 +14,10 @@ use s3s::{HttpRequest, HttpResponse, S3Error, S3ErrorCode, S3Result, s3_error};
 use crate::access;
 use crate::body::Payload;
 use crate::context::Shared;
-use crate::encryption;
 use crate::error::{custom, unencodable};
 use crate::guard::{self, Access, Domains, Exchange, Form, SecondPass, XML_BYTES_MAX};
 use crate::handlers::Handlers;
+use crate::headers::encryption;
 use crate::{list, object};
 
 /// The settings of the S3 gateway.

@@ -1,6 +1,6 @@
 //! Pure: the JSON forms of nodes, their workers and the findings of `dfs doctor`.
 
-use crate::status::StatusJson;
+use crate::cluster::status::StatusJson;
 use crate::view::json_view;
 use dfs_proto::MemberInfo;
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! Pure: the JSON forms of shards, their checks and their recovery.
 
 use crate::admin::chunks::LocatedChunkJson;
-use crate::status::name_range::{NamesJson, dir_of};
+use crate::cluster::status::name_range::{NamesJson, dir_of};
 use crate::view::json_view;
 use dfs_core::types::{DfsPath, GroupId, NameRange};
 use dfs_proto::{ChunkLocation, FsckReport, GroupInfo, RecoveredGroup, RecoveryOutcome};

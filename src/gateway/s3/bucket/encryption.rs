@@ -5,7 +5,7 @@ use s3s::{S3Request, S3Result, dto, s3_error};
 
 use super::documents;
 use crate::context::Context;
-use crate::encryption::{self, AES256};
+use crate::headers::encryption::{self, AES256};
 
 pub(crate) async fn get_bucket_encryption(
     cx: Context,

@@ -12,7 +12,7 @@ use time::format_description::well_known::Rfc3339;
 use super::documents;
 use crate::context::Context;
 use crate::error::{by_code, not_implemented};
-use crate::etag;
+use crate::headers::etag;
 
 pub(crate) async fn get_bucket_lifecycle_configuration(
     cx: Context,

@@ -7,7 +7,7 @@ use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
 use crate::context::Context;
 use crate::error::by_code;
-use crate::etag;
+use crate::headers::etag;
 
 /// The most buckets in a response, as in AWS.
 const BUCKETS_MAX: usize = 10_000;

@@ -9,7 +9,8 @@ use super::settings::{set_tags, xattrs_for_location};
 use crate::acl::Acl;
 use crate::context::Context;
 use crate::error::{by_code, not_implemented, to_s3};
-use crate::{access, acl, tags};
+use crate::headers::tags;
+use crate::{access, acl};
 
 /// Creates a bucket. As in AWS's first region, it is no error if the caller owns it already. There
 /// are no regions, so its location is only a label.

@@ -7,10 +7,11 @@ use s3s::{S3Request, S3Result, dto, s3_error};
 
 use super::documents;
 use crate::access::{self, Need};
+use crate::acl;
 use crate::context::{Context, LEVEL};
 use crate::error::{by_code, to_s3};
+use crate::headers::tags;
 use crate::public::Subject;
-use crate::{acl, tags};
 
 /// The attribute that holds the location which a bucket was created with.
 const LOCATION_XATTR: &str = "user.s3.location";

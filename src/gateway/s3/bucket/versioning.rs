@@ -9,7 +9,7 @@ use s3s::{S3Request, S3Result, dto, s3_error};
 use super::documents::absent;
 use crate::context::Context;
 use crate::error::{custom, not_implemented, to_s3};
-use crate::lock;
+use crate::headers::lock;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 const YEAR_DAYS: u64 = 365;

@@ -13,10 +13,11 @@ use s3s::path::S3Path;
 use super::operations::is_rename;
 use super::query::Query;
 use crate::access::unreadable;
+use crate::acl;
 use crate::context::{LEVEL, Shared, not_public};
+use crate::headers::etag;
 use crate::key::Key;
 use crate::public::Subject;
-use crate::{acl, etag};
 
 /// Returns the key that has published what the request uses. Any other request gets the same 403,
 /// so that it does not learn what exists. Only a public bucket admits that a key is missing.

@@ -14,7 +14,7 @@ use super::{anonymous, operations};
 use crate::access::{self, Need, Requester};
 use crate::context::{Context, Shared, copy_source, not_public};
 use crate::error::not_implemented;
-use crate::{encryption, etag, lock};
+use crate::headers::{encryption, etag, lock};
 
 /// Returns the context of a request, or 403. Also checks the encryption that it or its bucket asks for.
 pub(super) async fn authorize(

@@ -3,9 +3,9 @@
 
 use s3s::S3Result;
 
-use crate::checksum::Algorithm;
 use crate::error::not_implemented;
-use crate::lock;
+use crate::headers::checksum::Algorithm;
+use crate::headers::lock;
 
 /// Fails with 501 if a header asks for a missing feature. `name` is in lower case.
 pub(super) fn check(name: &str, value: &[u8]) -> S3Result<()> {

@@ -7,9 +7,9 @@ use super::headers;
 use super::query::Query;
 use super::signature::EMPTY_CRC32;
 use crate::body::Payload;
-use crate::checksum::Algorithm;
-use crate::conditions;
 use crate::error::not_implemented;
+use crate::headers::checksum::Algorithm;
+use crate::headers::conditions;
 use crate::public::{PUBLIC_READ, PUBLIC_READ_WRITE};
 
 /// The most bytes of an XML body: enough for 10,000 parts with checksums, or 1,000 long keys.

@@ -8,7 +8,7 @@ use time::OffsetDateTime;
 
 use super::query::Query;
 use crate::body::Payload;
-use crate::conditions;
+use crate::headers::conditions;
 
 /// The longest life of a URL with signature version 4, as in AWS: seven days.
 const PRESIGNED_SECONDS_MAX: u32 = 7 * 24 * 3_600;

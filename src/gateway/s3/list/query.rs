@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::error::to_s3;
-use crate::etag;
+use crate::headers::etag;
 use crate::list::encoding::Encoding;
 use dfs_client::types::{DfsPath, Uid};
 use dfs_client::{KeyPage, ScanEntry, ScanOptions};

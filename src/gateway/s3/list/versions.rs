@@ -5,7 +5,7 @@
 
 use crate::context::{Context, LEVEL};
 use crate::error::to_s3;
-use crate::etag;
+use crate::headers::etag;
 use crate::key::Key;
 use crate::list::query::{Query, Summary};
 use bytes::Bytes;

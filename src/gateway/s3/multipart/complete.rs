@@ -1,14 +1,15 @@
 //! CompleteMultipartUpload. The gateway validates the list against the stored parts and computes the
 //! object's ETag and checksum. The shard then checks, as it commits, that those are still the parts.
 
-use crate::checksum::{Algorithm, Checksum, set_checksum};
 use crate::context::{Context, LEVEL, url_of};
-use crate::lock::Lock;
+use crate::headers::checksum::{Algorithm, Checksum, set_checksum};
+use crate::headers::lock::Lock;
+use crate::headers::{conditions, etag, metadata};
 use crate::multipart::layout::{self, StoredPart};
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::Target;
 use crate::multipart::upload::part_number;
-use crate::{access, conditions, etag, expiration, metadata, public};
+use crate::{access, expiration, public};
 use dfs_client::limits::{MIB, PARTS_MAX};
 use dfs_client::types::{MultipartUpload, S3Checksum, Xattrs};
 use dfs_client::{Code, Completion, Error, PartInfo, Reason};

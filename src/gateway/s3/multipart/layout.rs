@@ -9,7 +9,7 @@
 //! Any user who may write the file can set the attribute, and a write through another interface
 //! keeps it. So it counts only if it matches the file's ETag and size.
 
-use crate::checksum::Checksum;
+use crate::headers::checksum::Checksum;
 use crate::multipart::scheme::{algorithm_of, number_of};
 use dfs_client::limits::PARTS_MAX;
 use dfs_client::types::{FileInfo, S3Checksum, Xattrs};
@@ -117,7 +117,7 @@ fn take_varint(rest: &mut &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checksum::Algorithm;
+    use crate::headers::checksum::Algorithm;
     use proptest::collection::vec;
     use proptest::prelude::{any, proptest};
 

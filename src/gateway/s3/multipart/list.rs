@@ -1,13 +1,14 @@
 //! ListParts and ListMultipartUploads.
 
-use crate::checksum::set_checksum;
 use crate::context::Context;
 use crate::error::to_s3;
+use crate::expiration;
+use crate::headers::checksum::set_checksum;
+use crate::headers::etag;
 use crate::key::Key;
 use crate::list::Encoding;
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::{Target, id_text, scheme_of};
-use crate::{etag, expiration};
 use dfs_client::types::{DfsPath, S3Checksum, Uid};
 use dfs_client::{Code, MultipartInfo, PartInfo};
 use s3s::dto::{

@@ -1,6 +1,6 @@
 //! Pure: derives the checksum of an object from those of its parts, without reading the content.
 
-use crate::checksum::{Algorithm, Checksum};
+use crate::headers::checksum::{Algorithm, Checksum};
 use bytes::Bytes;
 use s3s::{S3Result, dto, s3_error};
 

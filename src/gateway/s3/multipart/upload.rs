@@ -1,13 +1,14 @@
 //! Starts an upload, adds parts to it, and aborts it.
 
 use crate::body::{self, Checks, Digests};
-use crate::checksum::{Algorithm, set_checksum};
 use crate::context::Context;
 use crate::error::not_implemented;
-use crate::lock::Lock;
+use crate::headers::checksum::{Algorithm, set_checksum};
+use crate::headers::lock::Lock;
+use crate::headers::{conditions, etag, metadata};
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::{Target, id_text};
-use crate::{access, conditions, etag, expiration, metadata, public};
+use crate::{access, expiration, public};
 use dfs_client::limits::PARTS_MAX;
 use dfs_client::types::S3Checksum;
 use dfs_client::{NewLock, PartDigests};

@@ -3,10 +3,10 @@
 use s3s::dto::ObjectAttributes as Attribute;
 use s3s::{HttpResponse, S3Request, S3Response, S3Result, dto, s3_error};
 
-use crate::checksum::set_checksum;
 use crate::context::Context;
+use crate::headers::checksum::set_checksum;
+use crate::headers::{conditions, etag, metadata};
 use crate::multipart::{self, StoredPart};
-use crate::{conditions, etag, metadata};
 
 /// The most parts in a response, as in AWS.
 const PARTS_MAX: i32 = 1_000;

@@ -10,11 +10,12 @@ use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
 use crate::access::{self, Need};
 use crate::body::{Checks, require_copyable};
-use crate::checksum::{Algorithm, Checksum, set_checksum};
 use crate::context::Context;
+use crate::headers::checksum::{Algorithm, Checksum, set_checksum};
+use crate::headers::lock::Lock;
+use crate::headers::{conditions, encryption, etag, metadata, tags};
 use crate::key::Key;
-use crate::lock::Lock;
-use crate::{conditions, encryption, etag, expiration, metadata, public, tags};
+use crate::{expiration, public};
 
 pub(crate) async fn copy_object(
     cx: Context,

@@ -12,8 +12,8 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto, s3_error};
 use crate::access::{self, Need};
 use crate::context::Context;
 use crate::error::by_code;
+use crate::headers::{conditions, etag, lock};
 use crate::key::Key;
-use crate::{conditions, etag, lock};
 
 /// The most keys in a request, as in AWS.
 const KEYS_MAX: usize = 1_000;

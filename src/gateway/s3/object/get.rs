@@ -11,12 +11,13 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, dto, s3_error};
 
-use crate::checksum::Checksum;
-use crate::conditions::{self, Unmet};
 use crate::context::Context;
 use crate::error::with_header;
+use crate::headers::checksum::Checksum;
+use crate::headers::conditions::{self, Unmet};
+use crate::headers::{etag, metadata};
 use crate::key::Key;
-use crate::{access, etag, expiration, metadata, multipart};
+use crate::{access, expiration, multipart};
 
 /// What GetObject and HeadObject both ask for.
 struct Query<'a> {

@@ -7,8 +7,9 @@ use futures::TryStreamExt;
 use s3s::{S3Request, S3Response, S3Result, dto};
 
 use crate::context::Context;
-use crate::lock::Lock;
-use crate::{body, conditions, etag, expiration, metadata, public};
+use crate::headers::lock::Lock;
+use crate::headers::{conditions, etag, metadata};
+use crate::{body, expiration, public};
 
 pub(crate) async fn put_object(
     cx: Context,

@@ -8,8 +8,8 @@ use percent_encoding::percent_decode;
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
 use crate::access::{self, Need};
-use crate::conditions::{self, RENAME_SOURCE};
 use crate::context::Context;
+use crate::headers::conditions::{self, RENAME_SOURCE};
 use crate::key::Key;
 
 /// The longest client token, as in AWS.

@@ -8,8 +8,8 @@ use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
 use crate::access::{self, Need};
 use crate::context::Context;
-use crate::etag;
-use crate::lock::{self, Lock};
+use crate::headers::etag;
+use crate::headers::lock::{self, Lock};
 
 pub(crate) async fn get_object_retention(
     cx: Context,

@@ -7,12 +7,13 @@ use dfs_gateway_server::policy::{Action, Fact};
 use s3s::{S3Request, S3Result, dto};
 
 use crate::access::{self, Need};
+use crate::acl;
 use crate::acl::Acl;
 use crate::context::Context;
 use crate::error::not_implemented;
+use crate::headers::{etag, tags};
 use crate::key::Key;
 use crate::public::{self, Subject};
-use crate::{acl, etag, tags};
 
 pub(crate) async fn get_object_tagging(
     cx: Context,

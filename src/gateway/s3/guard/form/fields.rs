@@ -9,7 +9,7 @@ use s3s::{S3Error, S3Result, dto, s3_error};
 use super::parts::{TEXT_BYTES_MAX, too_much_text};
 use crate::error::not_implemented;
 use crate::guard::xml::reject_cdata;
-use crate::tags;
+use crate::headers::tags;
 
 /// Stands for the name of the file, in any field.
 const FILENAME: &str = "${filename}";

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use time::OffsetDateTime;
 
 use super::fields::Fields;
-use crate::checksum::Algorithm;
+use crate::headers::checksum::Algorithm;
 
 /// A policy of which every element is understood.
 pub(super) struct Policy {

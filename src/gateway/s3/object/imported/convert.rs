@@ -5,8 +5,8 @@ use dfs_client::{Error, Result};
 use http::HeaderMap;
 use s3s::{S3Error, dto};
 
+use crate::headers::{metadata, tags};
 use crate::key::{Key, fault_of};
-use crate::{metadata, tags};
 
 /// Returns the path of a key below `dir`, or else why a tree cannot hold it.
 pub fn path_of(dir: &DfsPath, key: &str) -> std::result::Result<DfsPath, &'static str> {

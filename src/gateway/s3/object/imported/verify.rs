@@ -10,9 +10,9 @@ use dfs_client::{Error, ObjectAttrs, Result};
 use http::HeaderMap;
 use s3s::crypto::{Checksum as _, Md5};
 
-use crate::checksum::{Checksum, Hasher};
+use crate::headers::checksum::{Checksum, Hasher};
+use crate::headers::{etag, metadata};
 use crate::multipart::{StoredPart, record_parts};
-use crate::{etag, metadata};
 
 /// Returns the number of parts that an ETag without quotes names; 0 unless it is a multipart one.
 pub fn part_count(etag: &str) -> u16 {

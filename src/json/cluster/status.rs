@@ -2,7 +2,7 @@
 
 pub mod name_range;
 
-use crate::status::name_range::{NamesJson, dir_of, names_of};
+use crate::cluster::status::name_range::{NamesJson, dir_of, names_of};
 use crate::values::text;
 use dfs_core::types::{ClusterId, GroupId, NodeId};
 use dfs_proto::load::LoadHistory;

@@ -10,7 +10,7 @@ use s3s::{S3Result, s3_error};
 use time::OffsetDateTime;
 
 use crate::error::of_versioning;
-use crate::etag;
+use crate::headers::etag;
 use crate::key::Key;
 
 const MODE: &str = "x-amz-object-lock-mode";

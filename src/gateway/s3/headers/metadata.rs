@@ -19,8 +19,8 @@ use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Result, s3_error};
 
-use crate::checksum::{Algorithm, Checksum};
-use crate::{etag, tags};
+use crate::headers::checksum::{Algorithm, Checksum};
+use crate::headers::{etag, tags};
 
 /// The standard headers that an object keeps, each with its attribute.
 const STANDARD: [(&str, &str); 6] = [

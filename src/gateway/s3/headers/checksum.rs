@@ -145,7 +145,7 @@ impl Checksum {
 /// for SHA-512.
 macro_rules! set_checksum {
     ($output:expr, $checksum:expr) => {{
-        use $crate::checksum::{Algorithm as A, Checksum as C};
+        use $crate::headers::checksum::{Algorithm as A, Checksum as C};
         let checksum: Option<&C> = $checksum;
         if let Some(checksum) = checksum {
             let text = Some(checksum.text());

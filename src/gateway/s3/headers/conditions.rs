@@ -12,7 +12,7 @@ use s3s::dto::{self, TimestampFormat};
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::error::not_implemented;
-use crate::etag;
+use crate::headers::etag;
 
 /// The condition for an ETag that no object can have: an upload has at most 10,000 parts.
 pub(crate) const NEVER: Precondition = Precondition::MatchesS3(S3Checksum {
