@@ -1,5 +1,7 @@
 //! The `Client` type, and the parts of its API. The methods are in the folders of their subjects.
 
+use crate::api::options::ConnectOptions;
+use crate::api::options::cancellation::Cancellation;
 use crate::conn::address_cache::AddressCache;
 use crate::conn::endpoints;
 use crate::conn::first_reads::FirstReads;
@@ -7,8 +9,6 @@ use crate::conn::incarnation::KnownIncarnation;
 use crate::conn::last_leader::LastLeader;
 use crate::conn::pool::ConnectionPool;
 use crate::conn::transport::{Bind, OsSockets, QuicDialer};
-use crate::options::ConnectOptions;
-use crate::options::cancellation::Cancellation;
 use crate::rpc::component::Rpc;
 use crate::transfer::memory::MemoryPool;
 use dfs_core::error::Result;

@@ -120,7 +120,7 @@
 //! | `rpc/` | `Rpc`: sends a request to the right shard or node, and retries it safely |
 //! | `conn/` | the connection pool: dialling, leader lookup, liveness |
 //! | `state/` | routes, sessions, chunk locations, read watermarks and batches |
-//! | `options`, `report`, `error` | arguments, results and error classes |
+//! | `api/` | arguments, results and error classes |
 //!
 //! The client may access local files directly (`std::fs` on the blocking pool); everything else
 //! goes through [`dfs_env::Env`].
@@ -128,18 +128,16 @@
 #![warn(missing_docs)]
 
 pub mod admin;
+mod api;
 mod client;
 mod conn;
 mod delegation;
 mod download;
-mod error;
 mod fs;
 mod handle;
 mod local;
 mod lock;
 mod object;
-mod options;
-mod report;
 mod rpc;
 mod snapshot;
 mod state;
@@ -153,6 +151,13 @@ mod upload;
 mod version;
 
 pub use admin::rewrite::{RewriteOptions, RewriteReport};
+pub use api::error::{lacks_permission, needs_walk};
+pub use api::options::cancellation::Cancellation;
+pub use api::options::configured::load_identity;
+pub use api::options::in_flight::{InFlightChanges, PendingChange};
+pub use api::options::location;
+pub use api::options::{ConnectOptions, FirstRead, ListOptions, OpIds, ScanOptions};
+pub use api::report::{ChangeReport, Listing, OpState, Page};
 pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots, Versions};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
@@ -162,7 +167,6 @@ pub use download::GetOptions;
 pub use download::cache::disk::{DiskCache, DiskCacheStats};
 pub use download::cache::{CacheStats, ChunkCache};
 pub use download::export::{ExportExtent, ExportFile, Exporter};
-pub use error::{lacks_permission, needs_walk};
 pub use fs::accounts::AccountNames;
 pub use fs::find::{FindStep, Search};
 pub use fs::list::Pages;
@@ -175,12 +179,6 @@ pub use local::{names, remove_part_files};
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
 pub use object::{KeyPage, MultipartRef};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
-pub use options::cancellation::Cancellation;
-pub use options::configured::load_identity;
-pub use options::in_flight::{InFlightChanges, PendingChange};
-pub use options::location;
-pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds, ScanOptions};
-pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
 pub use snapshot::diff::{ApplyOptions, MirrorOptions, MirrorReport, RollbackReport};
 pub use snapshot::diff::{ChangeKind, SnapshotChange, SnapshotDiff};

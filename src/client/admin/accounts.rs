@@ -1,8 +1,8 @@
 //! Adds users with their homes, and finds groups and tokens. `/home/NAME` is only a convention: no
 //! record refers to it.
 
+use crate::api::options::OpIds;
 use crate::client::{Admin, Client, Fs};
-use crate::options::OpIds;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, Kind, ReadLevel, Uid};
 use dfs_proto::call::admin as call;

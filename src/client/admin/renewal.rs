@@ -1,8 +1,8 @@
 //! Renews the user's certificate before its year ends, and when the cluster replaces its CA. Called by
 //! `cmd` on each connection; a long-lived client runs [`Client::keep_renewed`].
 
+use crate::api::error::is_transient;
 use crate::client::Client;
-use crate::error::is_transient;
 use crate::rpc::component::Rpc;
 use bytes::Bytes;
 use dfs_core::error::Result;

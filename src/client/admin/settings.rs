@@ -1,7 +1,7 @@
 //! Changes a setting of the cluster, which is either in the root group or in the policy of `/`.
 
+use crate::api::options::OpIds;
 use crate::client::{Client, Fs};
-use crate::options::OpIds;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Policy, ReadLevel};

@@ -8,9 +8,9 @@
 //! 1. A response is used at most once.
 //! 2. None is used after the client has started any other request, which may be a change.
 
+use crate::api::options::FirstRead;
 use crate::conn::retry::READ_ATTEMPT_TIMEOUT;
 use crate::conn::transport::Transport;
-use crate::options::FirstRead;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_env::Env;

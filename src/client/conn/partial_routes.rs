@@ -1,11 +1,11 @@
 //! Fetches routes when they are needed, in a cluster that has too many for one hello. Part of the
 //! connection pool.
 
+use crate::api::error::invalid_response;
 use crate::conn::connection::NodeConnection;
 use crate::conn::dial::decode_hello;
 use crate::conn::find_leader::{HELLO_TIMEOUT_MAX, call_hello};
 use crate::conn::pool::ConnectionPool;
-use crate::error::invalid_response;
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::limits::SMALL_REQUEST_BYTES_MAX;

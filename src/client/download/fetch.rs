@@ -2,6 +2,7 @@
 //! one is slow, down or has a corrupt copy. An owner that is busy with the same user's other
 //! requests has not failed and is retried. Every read of a chunk goes through this file.
 
+use crate::api::error::{invalid_response, is_transient, user_error};
 use crate::client::Client;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
@@ -10,7 +11,6 @@ use crate::download::request::{
     RangeResponse, STALL_TIMEOUT, VerifiedBy, readers_of, request_ahead, request_range,
 };
 use crate::download::sink::{MemorySink, Sink};
-use crate::error::{invalid_response, is_transient, user_error};
 use crate::rpc::busy::BusyWait;
 use crate::transfer::pacer::Pacer;
 use crate::version::OpenVersion;

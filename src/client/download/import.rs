@@ -1,10 +1,10 @@
 //! Writes an [`ImportTree`] to a local directory, or one of its files to a stream. Neither needs a
 //! cluster. Files are placed as in a download: under a temporary name, and never through a link.
 
+use crate::api::error::is_transient;
 use crate::download::batches::TreeDir;
 use crate::download::cat::output_error;
 use crate::download::reader::zeros;
-use crate::error::is_transient;
 use crate::local::{Attributes, ContentIdentity, Entry, ExpectedFile, PartFile};
 use crate::transfer::import::{
     ImportEntry, ImportFile, ImportOptions, ImportPart, ImportTree, PartStore, differs_error,

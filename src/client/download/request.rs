@@ -3,11 +3,11 @@
 //! The data fragments of a range are received in order, so that each byte is hashed once. To save
 //! round trips they are requested together, and the later responses wait in their streams.
 
+use crate::api::error::{exactly, invalid_response};
 use crate::client::Client;
 use crate::conn::connection::{NodeConnection, TrackedTransfer};
 use crate::conn::transport::BulkStream;
 use crate::download::piece::ChunkSource;
-use crate::error::{exactly, invalid_response};
 use crate::rpc::call::Destination;
 use crate::transfer::pacer::Pacer;
 use bytes::Bytes;

@@ -1,9 +1,9 @@
 //! Tests of downloads against the in-memory cluster: ranges, long reads and directories.
 
+use crate::api::options::OpIds;
 use crate::client::Client;
 use crate::download::options::GetOptions;
 use crate::handle::HandleOptions;
-use crate::options::OpIds;
 use crate::testing::{CHUNK, TestCluster};
 use crate::tests::{bytes, cat, path, put};
 use crate::transfer::progress::NoProgress;

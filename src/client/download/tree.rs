@@ -1,11 +1,11 @@
 //! Downloads a remote tree: takes the batches of the walk, opens each with one request, and places
 //! its files.
 
+use crate::api::error::is_transient;
 use crate::client::Files;
 use crate::download::batches::{GetBatches, TreeDir, TreeJob};
 use crate::download::options::GetOptions;
 use crate::download::place::{Download, PagedWrite, Plan};
-use crate::error::is_transient;
 use crate::local::Entry;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{GetReport, TreeReport};

@@ -1,9 +1,9 @@
 //! Reads across shard boundaries. The attributes of a shard's root are stored in that shard, and a
 //! directory's recursive stats exclude its child shards, so the client combines several responses.
 
+use crate::api::error::{lacks_permission, user_error};
 use crate::client::Fs;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{lacks_permission, user_error};
 use crate::fs::snapshot_totals::add;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};

@@ -1,9 +1,9 @@
 //! Lists directories of any size, page by page.
 
+use crate::api::error::invalid_response;
+use crate::api::options::ListOptions;
+use crate::api::report::{Listing, Page};
 use crate::client::{Client, Fs};
-use crate::error::invalid_response;
-use crate::options::ListOptions;
-use crate::report::{Listing, Page};
 use dfs_core::error::Result;
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, DirTag, Name};

@@ -1,9 +1,9 @@
 //! Looks up the result of an earlier change by its operation id, and records the start and end of
 //! multi-request commands for that purpose.
 
+use crate::api::options::OpIds;
+use crate::api::report::OpState;
 use crate::client::Ops;
-use crate::options::OpIds;
-use crate::report::OpState;
 use crate::rpc::change::digest_of;
 use crate::rpc::mutate::op_status_hint;
 use crate::state::opid::{OpId, START_STEP};

@@ -1,8 +1,8 @@
 //! Sets the policy of a directory, or copies it from another tree as far as this cluster allows.
 
+use crate::api::options::OpIds;
+use crate::api::report::ChangeReport;
 use crate::client::Fs;
-use crate::options::OpIds;
-use crate::report::ChangeReport;
 use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, Policy};

@@ -1,8 +1,8 @@
 //! Sets and reads the quotas of directories and users.
 
+use crate::api::error::is_gone_or_hidden;
+use crate::api::options::OpIds;
 use crate::client::Fs;
-use crate::error::is_gone_or_hidden;
-use crate::options::OpIds;
 use crate::rpc::call::Destination;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, QuotaChange};

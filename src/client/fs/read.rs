@@ -1,9 +1,9 @@
 //! The client's metadata reads. Each is retried on other nodes until its deadline.
 
+use crate::api::options::{FirstRead, ListOptions};
+use crate::api::report::Page;
 use crate::client::Fs;
 use crate::conn::retry::READ_ATTEMPT_TIMEOUT;
-use crate::options::{FirstRead, ListOptions};
-use crate::report::Page;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     DfsPath, DirTag, FileInfo, Kind, Name, Policy, ReadLevel, RouteKey, SnapshotId, Xattrs,

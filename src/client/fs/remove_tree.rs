@@ -1,11 +1,11 @@
 //! Removes a tree entry by entry, because it has directories of other users or is inside a versioned
 //! tree. Each subtree that the shard accepts still goes in one step.
 
+use crate::api::error::{has_versions, is_transient, lacks_permission, needs_walk};
+use crate::api::options::{OpIds, ScanOptions};
+use crate::api::report::ChangeReport;
 use crate::client::{Client, Fs};
-use crate::error::{has_versions, is_transient, lacks_permission, needs_walk};
 use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
-use crate::options::{OpIds, ScanOptions};
-use crate::report::ChangeReport;
 use crate::rpc::change::digest_of;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_ENTRIES_MAX};

@@ -1,8 +1,8 @@
 //! Adds up the totals of a directory in a snapshot across junctions. The routes describe only the
 //! live tree, so this finds the junctions by listing the directories whose stats count one.
 
+use crate::api::error::invalid_response;
 use crate::client::Fs;
-use crate::error::invalid_response;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind, ReadLevel, RecursiveStats};
 use dfs_proto::call::client as call;

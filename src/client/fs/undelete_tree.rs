@@ -1,9 +1,9 @@
 //! Restores a tree that was removed entry by entry, as `rm -r` does on a mount.
 
+use crate::api::options::OpIds;
+use crate::api::report::ChangeReport;
 use crate::client::Fs;
 use crate::fs::walk::{WalkOptions, WalkStep};
-use crate::options::OpIds;
-use crate::report::ChangeReport;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, Kind, ReadLevel};

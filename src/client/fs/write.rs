@@ -1,8 +1,8 @@
 //! The client's metadata changes: mkdir, remove, rename, attributes and so on.
 
+use crate::api::options::OpIds;
+use crate::api::report::ChangeReport;
 use crate::client::Fs;
-use crate::options::OpIds;
-use crate::report::ChangeReport;
 use crate::rpc::change::{ChangeRequest, digest_of};
 use crate::state::opid::display_id;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Turns the changes of a handle into a version, and tries again if the file has moved on.
 
+use crate::api::error::{is_transient, lacks_permission};
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{is_transient, lacks_permission};
 use crate::handle::compaction::{Changes, fragmented};
 use crate::handle::content::Content;
 use crate::handle::file::FileHandle;

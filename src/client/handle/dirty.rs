@@ -1,7 +1,7 @@
 //! Decides when the written bytes of handles are spilled. A buffer that is full is spilled while
 //! its writer fills the next. A writer that finds no memory spills other buffers, and waits.
 
-use crate::error::is_transient;
+use crate::api::error::is_transient;
 use crate::handle::buffer::{Buffer, Pushed, Spilling};
 use crate::handle::pieces::Piece;
 use crate::handle::place::Place;

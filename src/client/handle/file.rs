@@ -1,8 +1,8 @@
 //! The file handle: opening, its attributes, and reading.
 
+use crate::api::error::lacks_permission;
 use crate::client::Files;
 use crate::download::reader::Reader;
-use crate::error::lacks_permission;
 use crate::handle::compaction::Candidates;
 use crate::handle::content::Content;
 use crate::handle::dirty::Filling;

@@ -1,6 +1,6 @@
 //! Brings a handle up to date with the outcome of its commit.
 
-use crate::error::{invalid_response, lacks_permission};
+use crate::api::error::{invalid_response, lacks_permission};
 use crate::handle::content::Content;
 use crate::handle::file::FileHandle;
 use crate::handle::in_flight::{Kind, Sent};

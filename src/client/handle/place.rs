@@ -1,10 +1,10 @@
 //! Where a handle's file is, and the upload to which its written bytes are spilled.
 
+use crate::api::error::is_transient;
 use crate::client::Client;
 use crate::download::cache::{ChunkCache, Purpose};
 use crate::download::fetch::Fetcher;
 use crate::download::piece::ChunkSource;
-use crate::error::is_transient;
 use crate::transfer::pacer::Pacer;
 use crate::upload::pipeline::spool::{Spool, SpoolOptions};
 use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Moves a handle to a newer version of its file, together with its changes.
 
-use crate::error::is_transient;
+use crate::api::error::is_transient;
 use crate::handle::content::Content;
 use crate::handle::file::FileHandle;
 use crate::handle::options::HandleOptions;

@@ -1,8 +1,8 @@
 //! Where the bytes of a piece come from, and how they are stored there.
 
+use crate::api::error::invalid_response;
 use crate::download::cache::Purpose;
 use crate::download::reader::Reader;
-use crate::error::invalid_response;
 use crate::handle::buffer::Buffer;
 use crate::handle::pieces::Piece;
 use crate::handle::version::Version;

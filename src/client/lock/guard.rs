@@ -1,7 +1,7 @@
 //! Locks on names and on the entries of directories.
 
+use crate::api::error::invalid_response;
 use crate::client::{Client, Locks};
-use crate::error::invalid_response;
 use crate::lock::lease::{Lease, Renewer};
 use crate::lock::send::{Grant, millis};
 use crate::rpc::call::Destination;

@@ -1,7 +1,7 @@
 //! Renews a lease in the background, and says when its holder must no longer rely on it.
 
+use crate::api::error::is_transient;
 use crate::client::Client;
-use crate::error::is_transient;
 use crate::lock::send::{Grant, millis};
 use crate::state::lease_time::{RENEWAL_DIVISOR, lease_clock, trusted_until};
 use dfs_core::error::{Code, Error, Reason, Result};

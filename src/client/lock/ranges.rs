@@ -1,7 +1,7 @@
 //! Advisory locks on byte ranges, as `fcntl` and `flock` need them.
 
+use crate::api::error::is_transient;
 use crate::client::{Client, Locks};
-use crate::error::is_transient;
 use crate::lock::expansion::{Activity, Expansion, PAUSE_MAX, span_of};
 use crate::lock::lease::{Lease, Renewer, renew};
 use crate::lock::send::millis;

@@ -1,7 +1,7 @@
 //! Waits for a lock in the queue of its shard's leader.
 
+use crate::api::error::is_transient;
 use crate::client::Locks;
-use crate::error::is_transient;
 use crate::lock::send::millis;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};

@@ -1,8 +1,8 @@
 //! The changes of buckets and keys that move no content. Each is one operation of one shard, and
 //! takes effect at most once. All fail like [`Fs::change`](crate::Fs::change).
 
+use crate::api::options::OpIds;
 use crate::client::Objects;
-use crate::options::OpIds;
 use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{

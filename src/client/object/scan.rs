@@ -1,8 +1,8 @@
 //! Lists the keys of a bucket in S3's order, across shards.
 
+use crate::api::error::invalid_response;
+use crate::api::options::ScanOptions;
 use crate::client::Objects;
-use crate::error::invalid_response;
-use crate::options::ScanOptions;
 use dfs_core::error::Result;
 use dfs_core::types::{Attrs, DfsPath, FileVersion, ReadLevel, RouteKey};
 use dfs_proto::call::client as call;

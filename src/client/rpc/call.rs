@@ -1,10 +1,10 @@
 //! Sends a request to a node that can serve it, and chooses the next node after a failure. Used by
 //! all reads and, through `Rpc::attempt`, by changes.
 
+use crate::api::error::{is_transient, name_shard, user_error};
 use crate::conn::connection::NodeConnection;
 use crate::conn::first_reads::SentRead;
 use crate::conn::retry::{Backoff, READ_ATTEMPT_TIMEOUT, Retry};
-use crate::error::{is_transient, name_shard, user_error};
 use crate::rpc::component::{RequestFrame, Rpc};
 use bytes::Bytes;
 use dfs_core::codec;

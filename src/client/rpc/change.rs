@@ -1,7 +1,7 @@
 //! Pure: a change as its sender describes it, and the response to it.
 
-use crate::error::invalid_response;
-use crate::options::OpIds;
+use crate::api::error::invalid_response;
+use crate::api::options::OpIds;
 use crate::state::opid::OpId;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};

@@ -1,8 +1,8 @@
 //! `Rpc`, the component that sends a client's requests, and its state.
 
+use crate::api::options::in_flight::InFlightChanges;
 use crate::conn::pool::ConnectionPool;
 use crate::conn::retry::{Backoff, Retry};
-use crate::options::in_flight::InFlightChanges;
 use crate::rpc::change::{ChangeRequest, ChangeResponse};
 use crate::state::batcher::Batcher;
 use crate::state::locations::ChunkLocations;

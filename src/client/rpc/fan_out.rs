@@ -22,9 +22,9 @@
 //! Without one, the whole call fails: it is part of a larger task, such as a tree upload, which the
 //! failure ends.
 
+use crate::api::error::{invalid_response, user_error};
+use crate::api::options::OpIds;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{invalid_response, user_error};
-use crate::options::OpIds;
 use crate::rpc::change::{ChangeRequest, ChangeResponse, is_redirect};
 use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;

@@ -5,8 +5,8 @@
 //! until the list of replicas is fetched again: followers apply entries at different moments, so a
 //! client that alternated would often find the next one behind its read watermark.
 
+use crate::api::error::is_transient;
 use crate::conn::retry::Retry;
-use crate::error::is_transient;
 use crate::rpc::call::{Destination, fail_if_first_is_transient};
 use crate::rpc::component::Rpc;
 use dfs_core::error::Result;

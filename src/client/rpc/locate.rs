@@ -1,7 +1,7 @@
 //! Asks the cluster for the owners of chunks. Concurrent lookups share a request, and
 //! `state::locations` caches their results.
 
-use crate::error::exactly;
+use crate::api::error::exactly;
 use crate::rpc::call::Destination;
 use crate::rpc::component::Rpc;
 use crate::state::locations::Owners;

@@ -1,7 +1,7 @@
 //! Sends administrative requests, which have no operation id and may run for a long time.
 
-use crate::error::is_transient;
-use crate::options::in_flight::PendingChange;
+use crate::api::error::is_transient;
+use crate::api::options::in_flight::PendingChange;
 use crate::rpc::call::Destination;
 use crate::rpc::component::Rpc;
 use dfs_core::error::{Error, Result};

@@ -2,9 +2,9 @@
 //! shard responds or the deadline passes. The shard's side is "Exactly-once execution" in the
 //! `dfs_shard` documentation.
 
+use crate::api::error::{invalid_response, is_transient};
+use crate::api::options::in_flight::PendingChange;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{invalid_response, is_transient};
-use crate::options::in_flight::PendingChange;
 use crate::rpc::busy::BusyWait;
 use crate::rpc::call::{Destination, with_previous_error};
 use crate::rpc::change::{ChangeRequest, ChangeResponse};

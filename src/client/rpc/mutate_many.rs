@@ -1,7 +1,7 @@
 //! Joins the first attempts of concurrent small changes into one `MutateMany`, which saves a stream
 //! and a task for each. Every change keeps its own id and result, and `mutate` retries it alone.
 
-use crate::error::{invalid_response, is_transient};
+use crate::api::error::{invalid_response, is_transient};
 use crate::rpc::call::{Destination, Recipient, decode_response};
 use crate::rpc::change::ChangeRequest;
 use crate::rpc::component::{Attempted, RequestFrame, Rpc};
@@ -118,8 +118,8 @@ impl Rpc {
 
 #[cfg(test)]
 mod tests {
+    use crate::api::options::OpIds;
     use crate::client::Client;
-    use crate::options::OpIds;
     use crate::testing::TestCluster;
     use crate::tests::path;
     use dfs_core::error::Code;

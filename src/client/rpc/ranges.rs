@@ -2,8 +2,8 @@
 //! about as much processor time as 100 KiB of content, and a file has many short extents after random
 //! writes. The caller verifies the bytes, and fails over.
 
+use crate::api::error::exactly;
 use crate::conn::connection::NodeConnection;
-use crate::error::exactly;
 use crate::rpc::component::Rpc;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};

@@ -1,7 +1,7 @@
 //! Small changes, stats and opens that share a request with those of concurrent callers. A gateway
 //! gets one object per call, and a request of its own for each would cost more than the work itself.
 
-use crate::error::{exactly, invalid_response, is_transient, user_error};
+use crate::api::error::{exactly, invalid_response, is_transient, user_error};
 use crate::rpc::call::Destination;
 use crate::rpc::change::{ChangeRequest, is_redirect};
 use crate::rpc::component::Rpc;

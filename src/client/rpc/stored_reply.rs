@@ -7,8 +7,8 @@
 //! What the replies cannot tell is recorded by markers: requests that change nothing, in the first
 //! shard, which never moves.
 
-use crate::error::exactly;
-use crate::options::OpIds;
+use crate::api::error::exactly;
+use crate::api::options::OpIds;
 use crate::rpc::call::Destination;
 use crate::rpc::change::{ChangeRequest, ChangeResponse};
 use crate::rpc::component::Rpc;

@@ -1,8 +1,8 @@
 //! Lists the snapshots and schedules of a directory or a tree. Only the root of a shard has any, so
 //! the listing of a tree visits its shards and not its directories.
 
+use crate::api::error::is_gone_or_hidden;
 use crate::client::Snapshots;
-use crate::error::is_gone_or_hidden;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, Name};

@@ -1,9 +1,9 @@
 //! Creates and removes snapshots and schedules. Each call is one operation, applied exactly once.
 
+use crate::api::error::invalid_response;
+use crate::api::options::OpIds;
+use crate::api::report::ChangeReport;
 use crate::client::Snapshots;
-use crate::error::invalid_response;
-use crate::options::OpIds;
-use crate::report::ChangeReport;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{CopyKind, DfsPath, Name, SnapshotOrigin, WallTime};
 use dfs_proto::{Effect, Op, SnapshotInfo, SnapshotOp, SnapshotStep};

@@ -1,7 +1,7 @@
 //! A temporary snapshot, which is renewed in the background while its guard exists.
 
+use crate::api::options::OpIds;
 use crate::client::{Client, Snapshots};
-use crate::options::OpIds;
 use crate::snapshot::manage::SnapshotReport;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::TEMPORARY_SNAPSHOT_TTL_MS;

@@ -7,7 +7,7 @@
 //! A call joins only a batch that has not been sent, so it takes effect between its start and its
 //! end, as if it were alone. A task of its own sends each batch, so callers may be dropped.
 
-use crate::error::is_transient;
+use crate::api::error::is_transient;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use dfs_core::types::GroupId;

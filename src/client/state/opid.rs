@@ -5,7 +5,7 @@
 //! client that sends the same request with that id gets the stored reply. An automatic id may also
 //! be supplied, to send its request again.
 
-use crate::options::OpIds;
+use crate::api::options::OpIds;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{OpSeq, SessionId, SessionSlot};
 use std::fmt;

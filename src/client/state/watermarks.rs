@@ -2,7 +2,7 @@
 //! index that the client has seen for the shard, and a response from a replica that lags behind it
 //! is rejected.
 
-use crate::error::invalid_response;
+use crate::api::error::invalid_response;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ClusterIncarnation, GroupId, LogIndex, ReadLevel, ShardIndex};

@@ -4,7 +4,7 @@
 //! because each change in it sets its modification time. A directory that only the target has is
 //! emptied entry by entry, and then removed if nothing stayed, not even a delete marker.
 
-use crate::error::{has_versions, markers_in_the_way};
+use crate::api::error::{has_versions, markers_in_the_way};
 use crate::local::Dir;
 use crate::sync::compare::Rules;
 use crate::sync::item::{Item, is_dir};

@@ -1,11 +1,11 @@
 //! Starts a sync: finds out what its two paths mean, and sets up the run.
 
+use crate::api::options::OpIds;
 use crate::client::{Client, Files};
 use crate::download::place::Download;
 use crate::download::tree::TreeGet;
 use crate::local::names;
 use crate::local::{Entry, remote_path};
-use crate::options::OpIds;
 use crate::sync::compare::Rules;
 use crate::sync::item::{Item, is_dir};
 use crate::sync::options::{Direction, SyncOptions};

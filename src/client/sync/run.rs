@@ -1,7 +1,7 @@
 //! The tasks of a sync, and what they share.
 
+use crate::api::error::{has_versions, is_transient};
 use crate::client::Client;
-use crate::error::{has_versions, is_transient};
 use crate::local::Dir;
 use crate::sync::compare::{Paired, Period, Rules};
 use crate::sync::item::Item;

@@ -9,6 +9,7 @@ mod routes;
 mod transport;
 
 use crate::Input;
+use crate::api::options::{ConnectOptions, FirstRead, OpIds};
 use crate::client::Client;
 use crate::conn::address_cache::AddressCache;
 use crate::conn::endpoints;
@@ -16,7 +17,6 @@ use crate::conn::first_reads::FirstReads;
 use crate::conn::last_leader::LastLeader;
 use crate::conn::pool::ConnectionPool;
 use crate::fs::list::Pages;
-use crate::options::{ConnectOptions, FirstRead, OpIds};
 use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;
 use crate::transfer::progress::NoProgress;

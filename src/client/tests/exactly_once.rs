@@ -164,7 +164,7 @@ async fn mkdir(
     client: &Client,
     at: &str,
     ids: &OpIds,
-) -> Result<crate::report::ChangeReport, Error> {
+) -> Result<crate::api::report::ChangeReport, Error> {
     client.fs().mkdir(path(at), 0o755, false, ids).await
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the round trips with which a new client starts.
 
+use crate::api::options::FirstRead;
 use crate::client::Client;
-use crate::options::FirstRead;
 use crate::testing::TestCluster;
 use crate::tests::leaders::{mkdir, ms};
 use crate::tests::path;

@@ -1,9 +1,9 @@
 //! Tests against an in-memory cluster whose leaders change, freeze and crash.
 
 use crate::admin;
+use crate::api::options::{ListOptions, OpIds};
 use crate::client::Client;
 use crate::local::{LocalWalk, Walked};
-use crate::options::{ListOptions, OpIds};
 use crate::testing::{SECOND, SecondShard, TestCluster};
 use crate::tests::path;
 use crate::transfer::progress::NoProgress;
@@ -23,7 +23,7 @@ pub(super) const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-pub(super) async fn mkdir(client: &Client, at: &str) -> Result<crate::report::ChangeReport> {
+pub(super) async fn mkdir(client: &Client, at: &str) -> Result<crate::api::report::ChangeReport> {
     client
         .fs()
         .mkdir(path(at), 0o755, false, &OpIds::Automatic)

@@ -1,6 +1,6 @@
 //! Tests against an in-memory cluster that has too many routes for a hello.
 
-use crate::options::OpIds;
+use crate::api::options::OpIds;
 use crate::testing::{SecondShard, TestCluster};
 use crate::tests::path;
 use crate::tests::quorum::lose_majority;

@@ -1,6 +1,6 @@
 //! Tests against an in-memory cluster in which nodes report that they have no quorum.
 
-use crate::options::OpIds;
+use crate::api::options::OpIds;
 use crate::testing::TestCluster;
 use crate::tests::path;
 use dfs_core::error::Error;

@@ -1,8 +1,8 @@
 //! Copies, concatenates and restores files by reference. Each is a write of the extents that reading
 //! the sources has returned. So it works at any size, and wherever the shard boundaries are.
 
+use crate::api::options::OpIds;
 use crate::client::{Client, Files};
-use crate::options::OpIds;
 use crate::transfer::progress::NoProgress;
 use crate::transfer::report::PutReport;
 use crate::upload::attrs::{CopiedAttrs, without_public_grant};

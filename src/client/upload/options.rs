@@ -1,6 +1,6 @@
 //! The options of everything that writes files: uploads, appends and copies.
 
-use crate::options::OpIds;
+use crate::api::options::OpIds;
 use crate::transfer::exclude::Excludes;
 use dfs_core::limits::WINDOW_BYTES_DEFAULT;
 use dfs_core::types::{Ack, ETag};

@@ -4,10 +4,10 @@
 //! The copy is a new file and not the target's next version. So, as in a rename, it needs no right on
 //! the target, inherits neither its owner nor its mode, and is not seen by those who have it open.
 
+use crate::api::error::is_transient;
+use crate::api::options::OpIds;
+use crate::api::report::ChangeReport;
 use crate::client::Fs;
-use crate::error::is_transient;
-use crate::options::OpIds;
-use crate::report::ChangeReport;
 use crate::rpc::change::{ChangeRequest, digest_of};
 use crate::transfer::progress::NoProgress;
 use crate::upload::attrs::CopiedAttrs;

@@ -1,8 +1,8 @@
 //! Versioning and Object Lock: the setting of a tree, and the changes of single versions.
 
+use crate::api::options::OpIds;
+use crate::api::report::ChangeReport;
 use crate::client::Versions;
-use crate::options::OpIds;
-use crate::report::ChangeReport;
 use dfs_core::error::{Error, Reason, Result, VersioningReason};
 use dfs_core::limits::RETENTION_MS_MAX;
 use dfs_core::types::{

@@ -2,8 +2,8 @@
 //! finished file, and the cluster recognises the chunks of an unfinished one.
 
 use crate::admin::rewrite::plan::RewritePlanner;
+use crate::api::error::{is_transient, lacks_permission};
 use crate::client::Files;
-use crate::error::{is_transient, lacks_permission};
 use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
 use crate::rpc::change::ChangeRequest;
 use crate::snapshot::diff::ApplyOptions;

@@ -1,9 +1,9 @@
 //! Tests copies and rewrites between redundancies against the in-memory cluster.
 
 use crate::admin::rewrite::run::RewriteOptions;
+use crate::api::options::OpIds;
 use crate::client::Client;
 use crate::download::GetOptions;
-use crate::options::OpIds;
 use crate::testing::TestCluster;
 use crate::tests::{bytes, cat, path, put};
 use crate::transfer::progress::NoProgress;

@@ -4,8 +4,8 @@
 //! page that arrives is replaced by its results, the first page of each junction among them, and
 //! its own next page. In a divided directory, the first page of each later name range follows.
 
+use crate::api::error::{invalid_response, lacks_permission};
 use crate::client::{Client, Fs};
-use crate::error::{invalid_response, lacks_permission};
 use crate::fs::find::step::FindStep;
 use crate::fs::walk::is_gone;
 use dfs_core::error::{Code, Error, Result};

@@ -10,9 +10,9 @@ mod tests;
 
 pub use options::{SortEntries, WalkOptions};
 
+use crate::api::error::lacks_permission;
+use crate::api::report::Page;
 use crate::client::Fs;
-use crate::error::lacks_permission;
-use crate::report::Page;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind, Name, SnapshotId};
 use dfs_proto::EntryInfo;

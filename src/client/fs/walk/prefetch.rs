@@ -5,11 +5,11 @@
 //! error. The prefetcher only predicts which pages come next: those of the subdirectories in a page,
 //! and then the next page of the same directory. A wrong prediction costs a request.
 
+use crate::api::options::{FIRST_PAGE_ENTRIES, ListOptions};
+use crate::api::report::Page;
 use crate::client::Client;
 use crate::fs::list::Pages;
 use crate::fs::walk::options::WalkOptions;
-use crate::options::{FIRST_PAGE_ENTRIES, ListOptions};
-use crate::report::Page;
 use dfs_core::error::Result;
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, Kind, Name};

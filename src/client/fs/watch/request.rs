@@ -1,9 +1,9 @@
 //! Brings a watcher's request to a replica of its shard. The cached routes are only a first guess:
 //! they lack the shards that are new, merged or removed, so the nodes name each other instead.
 
+use crate::api::error::{invalid_response, is_transient, user_error};
 use crate::client::Fs;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{invalid_response, is_transient, user_error};
 use crate::rpc::component::RequestFrame;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, NodeId};

@@ -4,10 +4,10 @@
 //! only if no shard was split, merged or moved in between: a second pass over the shards that have
 //! children checks that.
 
+use crate::api::options::ListOptions;
+use crate::api::report::Page;
 use crate::client::Fs;
 use crate::conn::retry::{Backoff, Retry};
-use crate::options::ListOptions;
-use crate::report::Page;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, DirTag, GroupId, Name, ReadLevel};
 use dfs_proto::call::client as call;

@@ -4,13 +4,13 @@ mod overwrites;
 mod posix;
 
 use crate::admin::rewrite::RewriteOptions;
+use crate::api::options::OpIds;
 use crate::client::Client;
 use crate::download::GetOptions;
 use crate::download::cache::ChunkCache;
 use crate::handle::dirty::DirtyBuffers;
 use crate::handle::file::FileHandle;
 use crate::handle::options::HandleOptions;
-use crate::options::OpIds;
 use crate::testing::TestCluster;
 use crate::tests::{bytes, cat, path, put};
 use crate::transfer::memory::MemoryPool;

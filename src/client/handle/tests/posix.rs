@@ -1,10 +1,10 @@
 //! Tests of handles that behave like open files of a POSIX file system, several to a file.
 
 use super::{CHUNK, block_on, cluster_with, options, stored, write_to};
+use crate::api::options::OpIds;
 use crate::client::Client;
 use crate::handle::file::FileHandle;
 use crate::handle::rebase::{Follow, Refreshed};
-use crate::options::OpIds;
 use crate::tests::{bytes, path, put};
 use crate::upload::options::{Overwrite, PutOptions};
 use dfs_core::error::{Error, Reason};

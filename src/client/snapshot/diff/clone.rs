@@ -1,7 +1,7 @@
 //! Makes a writable copy of a snapshot under a temporary name, and renames it when it is complete.
 
+use crate::api::options::OpIds;
 use crate::client::Snapshots;
-use crate::options::OpIds;
 use crate::rpc::change::digest_of;
 use crate::snapshot::diff::apply::{ApplyJob, ApplyMode, ApplyOptions};
 use crate::snapshot::diff::attrs::AttrMapper;

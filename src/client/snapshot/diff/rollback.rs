@@ -1,7 +1,7 @@
 //! Makes a live tree like one of its snapshots, after saving its present state.
 
+use crate::api::options::OpIds;
 use crate::client::Snapshots;
-use crate::options::OpIds;
 use crate::snapshot::diff::apply::{ApplyJob, ApplyMode, ApplyOptions};
 use crate::snapshot::diff::attrs::AttrMapper;
 use crate::snapshot::diff::tree::RemoteTree;

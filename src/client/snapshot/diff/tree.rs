@@ -1,8 +1,8 @@
 //! One side of a comparison: a live directory or a snapshot. Its entries are addressed by *relative
 //! paths*, in which `/` is the top of the tree.
 
+use crate::api::error::is_transient;
 use crate::client::Client;
-use crate::error::is_transient;
 use crate::upload::copy::SourceOpener;
 use crate::version::OpenVersion;
 use dfs_core::error::{Code, Error, Reason, Result};

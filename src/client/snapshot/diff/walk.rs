@@ -5,8 +5,8 @@
 //! and puts the resulting steps in their places. A `TreeWalk` of each side could not read ahead,
 //! because only the merge tells which directories to enter.
 
+use crate::api::options::ListOptions;
 use crate::fs::list::Pages;
-use crate::options::ListOptions;
 use crate::snapshot::diff::compare::{is_dir, is_same_version, is_unchanged};
 use crate::snapshot::diff::tree::{CONCURRENT_READS_MAX, RemoteTree, is_absent, is_fatal};
 use dfs_core::error::{Error, Reason, Result};

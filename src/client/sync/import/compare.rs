@@ -2,9 +2,9 @@
 //! chunks is only its writer's claim, and a restore must also undo the work of a hostile writer. So this
 //! compares the hashes of chunks, and reads what was cut differently.
 
+use crate::api::error::is_transient;
 use crate::client::Client;
 use crate::download::reader::Reader;
-use crate::error::is_transient;
 use crate::transfer::import::{ImportContent, ImportEntry, ImportFile, ImportPart};
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, Content, DfsPath, Extent, FileInfo, Kind, ReadLevel};

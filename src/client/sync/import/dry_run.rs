@@ -1,8 +1,8 @@
 //! Reports what an import would do, in the terms of a sync. It only reads: the listings of the source,
 //! and the files of the target that may be copies. It compares no attributes but the modification time.
 
+use crate::api::error::is_transient;
 use crate::client::Client;
-use crate::error::is_transient;
 use crate::local::{Dir, Entry, ExpectedFile};
 use crate::sync::import::compare::is_copy;
 use crate::sync::report::{SyncChange, SyncProgress, SyncReport};

@@ -9,9 +9,9 @@ mod size;
 
 pub use op::{BatchContent, BatchError, BatchOp};
 
+use crate::api::error::is_transient;
+use crate::api::options::OpIds;
 use crate::client::Fs;
-use crate::error::is_transient;
-use crate::options::OpIds;
 use crate::rpc::change::{ChangeRequest, digest_of};
 use crate::state::opid::display_id;
 use crate::transfer::progress::Progress;

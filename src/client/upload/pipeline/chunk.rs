@@ -1,9 +1,9 @@
 //! Stores one chunk of an upload, unless the user has stored it before, and stores it again if it is
 //! lost before the shard refers to it.
 
+use crate::api::error::{exactly, is_transient};
 use crate::client::Files;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{exactly, is_transient};
 use crate::rpc::call::Destination;
 use crate::transfer::memory::MemoryPermit;
 use crate::transfer::progress::Progress;

@@ -3,7 +3,7 @@
 //! is stored in the metadata passes through the client, and so do the chunks that survive fewer
 //! failures than the target's policy demands.
 
-use crate::error::is_transient;
+use crate::api::error::is_transient;
 use crate::transfer::pacer::Pacer;
 use crate::upload::pipeline::content::{ChunkRefs, ContentSummary, StoredContent};
 use crate::upload::pipeline::reservation::{ReserveOp, Upload};

@@ -1,8 +1,8 @@
 //! The settings of the directories into which one command copies. A copy by reference reserves no
 //! upload, so it must ask for them.
 
+use crate::api::error::is_transient;
 use crate::client::Client;
-use crate::error::is_transient;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Policy, ReadLevel, Redundancy, Settings};
 use futures::future::BoxFuture;

@@ -7,8 +7,8 @@
 //! be repeated under the same id. A repeated command looks for the reply at the path that it names,
 //! so a commit at another path is announced by a marker.
 
+use crate::api::error::{invalid_response, is_transient, user_error};
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{invalid_response, is_transient, user_error};
 use crate::rpc::call::Destination;
 use crate::rpc::change::ChangeRequest;
 use crate::state::batcher::Batcher;

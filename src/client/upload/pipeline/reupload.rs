@@ -1,9 +1,9 @@
 //! Stores bytes of an open version as a new chunk of an upload: in another cluster, or with another
 //! redundancy.
 
+use crate::api::error::invalid_response;
 use crate::download::fetch::Fetcher;
 use crate::download::piece::{Piece, PieceSource};
-use crate::error::invalid_response;
 use crate::transfer::pacer::Pacer;
 use crate::upload::pipeline::reservation::Upload;
 use crate::upload::pipeline::store::StoreOptions;

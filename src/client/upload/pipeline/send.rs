@@ -8,10 +8,10 @@
 //! exceed the timeout, which is meant to detect stalls, so it does not count as long as nodes
 //! occasionally accept a chunk from this client.
 
+use crate::api::error::{is_transient, user_error};
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
 use crate::conn::transport::BulkStream;
-use crate::error::{is_transient, user_error};
 use crate::rpc::busy::BusyWait;
 use crate::rpc::component::RequestFrame;
 use crate::upload::pipeline::uploader::Uploader;

@@ -2,7 +2,7 @@
 //! and so repaired and safe from GC, until a write names them. Their content is just those chunks in
 //! the order of their arrival.
 
-use crate::error::exactly;
+use crate::api::error::exactly;
 use crate::rpc::call::Destination;
 use crate::upload::pipeline::reservation::Upload;
 use crate::upload::pipeline::store::{LastChunk, Pipeline, StoreOptions};

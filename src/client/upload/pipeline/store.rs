@@ -1,7 +1,7 @@
 //! The upload pipeline: takes the parts of a source, and reads, hashes, stores and stages them in
 //! parallel. Every chunk that the client writes passes through `Pipeline::store_part`.
 
-use crate::error::is_transient;
+use crate::api::error::is_transient;
 use crate::transfer::memory::ShareMember;
 use crate::transfer::progress::{NoProgress, Progress};
 use crate::transfer::tree_hash::{FileHasher, PartHasher};

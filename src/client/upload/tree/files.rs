@@ -1,6 +1,6 @@
 //! Commits the files of a tree in batches, except those that an earlier run has written.
 
-use crate::options::OpIds;
+use crate::api::options::OpIds;
 use crate::rpc::change::ChangeRequest;
 use crate::state::opid::OpId;
 use crate::transfer::small_files::in_batches;

@@ -11,8 +11,8 @@
 //! id only records its start, under `PutOptions::root_op`. A run that finds this record accepts the
 //! files that the same user has already written, if they equal their sources.
 
-use crate::error::is_transient;
-use crate::options::OpIds;
+use crate::api::error::is_transient;
+use crate::api::options::OpIds;
 use crate::rpc::change::{ChangeRequest, digest_of};
 use crate::transfer::report::{NotKept, PutReport, TreeReport};
 use crate::transfer::small_files::in_batches;

@@ -1,6 +1,6 @@
 //! A write whose content is ready, and its commit.
 
-use crate::error::invalid_response;
+use crate::api::error::invalid_response;
 use crate::rpc::change::ChangeRequest;
 use crate::state::opid::{OpId, display_id};
 use crate::transfer::report::PutReport;

@@ -1,8 +1,8 @@
 //! Uploads or appends to one file, from memory, a local file, a pipe or the body of a request.
 
+use crate::api::error::is_transient;
+use crate::api::options::OpIds;
 use crate::client::Files;
-use crate::error::is_transient;
-use crate::options::OpIds;
 use crate::transfer::local::LocalFile;
 use crate::transfer::progress::{NoProgress, Progress};
 use crate::transfer::report::PutReport;

@@ -4,9 +4,9 @@
 //! useless work: the target exists by now, and the source of a copy may be gone. So the reply is
 //! looked up first.
 
+use crate::api::error::is_transient;
+use crate::api::options::OpIds;
 use crate::client::Files;
-use crate::error::is_transient;
-use crate::options::OpIds;
 use crate::state::opid::OpId;
 use crate::transfer::report::PutReport;
 use crate::upload::pipeline::content::ContentSummary;

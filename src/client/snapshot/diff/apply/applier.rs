@@ -1,6 +1,6 @@
 //! What the phases of a job share: sends their operations, and counts the results.
 
-use crate::error::has_versions;
+use crate::api::error::has_versions;
 use crate::snapshot::diff::apply::job::{ApplyJob, ApplyReport};
 use crate::snapshot::diff::apply::transfer::ContentTransfer;
 use crate::snapshot::diff::tree::is_fatal;

@@ -1,6 +1,6 @@
 //! Runs a job: takes the steps of its comparison in windows, and applies each.
 
-use crate::error::markers_in_the_way;
+use crate::api::error::markers_in_the_way;
 use crate::snapshot::diff::apply::applier::{Applier, ApplyTally, PlannedOp, conflict};
 use crate::snapshot::diff::apply::dirs::DirPlan;
 use crate::snapshot::diff::apply::job::{ApplyJob, ApplyMode, ApplyReport};

@@ -1,9 +1,9 @@
 //! One run of a mirror: locks and checks the target, completes an interrupted run, and copies a new
 //! snapshot.
 
+use crate::api::options::OpIds;
 use crate::client::{Client, Snapshots};
 use crate::lock::{LockGuard, LockOptions};
-use crate::options::OpIds;
 use crate::snapshot::diff::apply::{ApplyJob, ApplyMode, ApplyOptions, MirrorBase};
 use crate::snapshot::diff::attrs::AttrMapper;
 use crate::snapshot::diff::mirror::check::{TargetCheck, find_missing_entry, may_have_markers};

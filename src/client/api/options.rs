@@ -5,7 +5,7 @@ pub(crate) mod configured;
 pub(crate) mod in_flight;
 pub mod location;
 
-use crate::options::in_flight::InFlightChanges;
+use crate::api::options::in_flight::InFlightChanges;
 use crate::transfer::memory::MemoryPool;
 use dfs_core::config::Congestion;
 use dfs_core::limits::{PAGE_ENTRIES_MAX, REQUEST_TIMEOUT};

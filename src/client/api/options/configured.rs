@@ -1,6 +1,6 @@
 //! Finds the user's identity and cluster. The command line and the Python package share these rules.
 
-use crate::options::ConnectOptions;
+use crate::api::options::ConnectOptions;
 use crate::transfer::memory::MemoryPool;
 use dfs_core::config::{ClientConfig, state_dir};
 use dfs_core::error::{Code, Error, Result};
