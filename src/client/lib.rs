@@ -105,12 +105,14 @@
 //! | module | contents |
 //! |---|---|
 //! | `admin/rewrite/` | [`Files::apply_policy`]: gives stored files the redundancy of their policies |
+//! | `mirror/` | [`Snapshots::mirror`]: copies the changes between snapshots to another cluster |
+//! | `batch/` | [`Fs::atomic_batch`]: operations that all commit or none |
 //! | `snapshot/` | [`Snapshots`]: creates, lists and uses the snapshots of directories |
 //! | `object/` | the tree as an object store, for gateways: [`Objects::put`], [`Object`] |
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
 //! | `delegation/` | the cache of a mount under leases on subtrees, and its write-behind queue |
 //! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
-//! | `snapshot/diff/` | compares two remote trees: [`Snapshots::diff`], [`Snapshots::clone_to`], [`Snapshots::rollback`], [`Snapshots::mirror`] |
+//! | `snapshot/diff/` | compares two remote trees: [`Snapshots::diff`], [`Snapshots::clone_to`], [`Snapshots::rollback`] |
 //! | `sync/` | [`Files::sync`]: compares two trees, and copies only what differs |
 //! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
 //! | `fs/`, `admin` | namespace reads and changes; cluster status and administration |
@@ -129,6 +131,7 @@
 
 pub mod admin;
 mod api;
+mod batch;
 mod client;
 mod conn;
 mod delegation;
@@ -137,6 +140,7 @@ mod fs;
 mod handle;
 mod local;
 mod lock;
+mod mirror;
 mod object;
 mod rpc;
 mod snapshot;
@@ -158,6 +162,7 @@ pub use api::options::in_flight::{InFlightChanges, PendingChange};
 pub use api::options::location;
 pub use api::options::{ConnectOptions, FirstRead, ListOptions, OpIds, ScanOptions};
 pub use api::report::{ChangeReport, Listing, OpState, Page};
+pub use batch::{BatchContent, BatchError, BatchOp};
 pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots, Versions};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
@@ -177,10 +182,11 @@ pub use handle::{DirtyBuffers, FileHandle, FileSlice, HandleOptions};
 pub use handle::{Follow, Refreshed};
 pub use local::{names, remove_part_files};
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
+pub use mirror::{MirrorOptions, MirrorReport};
 pub use object::{KeyPage, MultipartRef};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use rpc::mutate::op_status_hint;
-pub use snapshot::diff::{ApplyOptions, MirrorOptions, MirrorReport, RollbackReport};
+pub use snapshot::diff::{ApplyOptions, RollbackReport};
 pub use snapshot::diff::{ChangeKind, SnapshotChange, SnapshotDiff};
 pub use snapshot::manage::SnapshotReport;
 pub use snapshot::temporary::TemporarySnapshot;
@@ -191,7 +197,6 @@ pub use transfer::import::{ImportOptions, ImportTree, PartStore};
 pub use transfer::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
 pub use transfer::progress::{NoProgress, Progress};
 pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
-pub use upload::batch::{BatchContent, BatchError, BatchOp};
 pub use upload::options::{Overwrite, PutOptions};
 #[doc(hidden)]
 pub use upload::rename::{CopyRename, MovedFile};

@@ -182,7 +182,7 @@ impl<'a> SourceOpener<'a> {
 
 impl Writer<'_> {
     /// Returns the write of a copy of `source`, with its attributes.
-    pub(super) async fn prepare_copy(
+    pub(crate) async fn prepare_copy(
         &self,
         mut target: WriteTarget,
         precondition: Precondition,
@@ -196,7 +196,7 @@ impl Writer<'_> {
     }
 
     /// Returns the write that makes the content of `old` current again.
-    pub(super) async fn prepare_restore(
+    pub(crate) async fn prepare_restore(
         &self,
         mut target: WriteTarget,
         precondition: Precondition,

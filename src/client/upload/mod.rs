@@ -18,7 +18,6 @@
 //!
 //! # Modules
 //! From the top layer down:
-//! - `batch/`: atomic batches
 //! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
 //! - `rename`: moves a file by a copy and a removal, where versioning forbids a rename
 //! - `tree/`: many writes, and their directories
@@ -28,7 +27,6 @@
 //! - `options`: the settings of a command; `attrs`: the attributes that a copy keeps
 
 pub(crate) mod attrs;
-pub(crate) mod batch;
 pub(crate) mod copy;
 mod copy_tree;
 pub(crate) mod options;

@@ -13,13 +13,13 @@ use dfs_proto::call::{admin, client as call};
 use dfs_proto::{AttrChanges, EntryInfo, ModeChange, XattrChange};
 
 /// The permission bits of the group and of all other users.
-pub(super) const SHARED_RIGHTS: u16 = 0o077;
+pub(crate) const SHARED_RIGHTS: u16 = 0o077;
 
 /// Maps the attributes of a source to those that the target's user can give to a copy.
 pub(crate) struct AttrMapper {
     fidelity: Fidelity,
-    pub(super) is_admin: bool,
-    pub(super) caller: Uid,
+    pub(crate) is_admin: bool,
+    pub(crate) caller: Uid,
     /// The caller's supplementary groups.
     own_groups: Vec<Gid>,
     owners: OwnerMap,
@@ -27,7 +27,7 @@ pub(crate) struct AttrMapper {
 
 impl AttrMapper {
     /// Reads the accounts of both clusters, which may be the same.
-    pub(super) async fn new(source: &Client, target: &Client) -> Result<AttrMapper> {
+    pub(crate) async fn new(source: &Client, target: &Client) -> Result<AttrMapper> {
         let (from, to, caller) = tokio::try_join!(
             source.rpc.call(Destination::Any, call::Accounts),
             target.rpc.call(Destination::Any, call::Accounts),
@@ -51,17 +51,17 @@ impl AttrMapper {
     }
 
     /// Returns whether the caller can create entries of this kind.
-    pub(super) fn keeps(&self, kind: Kind) -> bool {
+    pub(crate) fn keeps(&self, kind: Kind) -> bool {
         self.fidelity.keeps(kind)
     }
 
     /// Returns whether the caller may set the mode and the time of an entry of the target.
-    pub(super) fn controls(&self, attrs: &Attrs) -> bool {
+    pub(crate) fn controls(&self, attrs: &Attrs) -> bool {
         self.is_admin || attrs.uid == self.caller
     }
 
     /// Returns the rights that the caller must grant itself to change its own entry of this mode.
-    pub(super) fn missing_rights(&self, mode: u16) -> u16 {
+    pub(crate) fn missing_rights(&self, mode: u16) -> u16 {
         if self.is_admin {
             0
         } else {
@@ -70,7 +70,7 @@ impl AttrMapper {
     }
 
     /// Fails if a copy of `source` would belong to an unrelated account.
-    pub(super) fn check_owner(&self, source: &EntryInfo) -> Result<()> {
+    pub(crate) fn check_owner(&self, source: &EntryInfo) -> Result<()> {
         let attrs = attrs_of(source);
         if self.is_admin {
             self.owners.check(attrs.uid, attrs.gid)?;
@@ -79,7 +79,7 @@ impl AttrMapper {
     }
 
     /// Returns the attributes for a copy of `source`, which has these extended attributes.
-    pub(super) fn wanted(&self, source: &EntryInfo, xattrs: Xattrs) -> CopiedAttrs {
+    pub(crate) fn wanted(&self, source: &EntryInfo, xattrs: Xattrs) -> CopiedAttrs {
         let mut attrs = attrs_of(source).clone();
         (attrs.uid, attrs.gid) = self.owners.translate(attrs.uid, attrs.gid);
         let mut fidelity = self.fidelity;
@@ -90,7 +90,7 @@ impl AttrMapper {
     }
 
     /// Returns the part of `wanted` that an entry with these attributes lacks.
-    pub(super) fn lacking(
+    pub(crate) fn lacking(
         &self,
         wanted: &AttrChanges,
         attrs: &Attrs,

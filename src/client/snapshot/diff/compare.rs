@@ -3,12 +3,12 @@
 use dfs_core::types::{Attrs, Content, DirOrigin, FileInfo, Kind, Policy, S3Checksum};
 use dfs_proto::EntryInfo;
 
-pub(super) fn is_dir(info: &EntryInfo) -> bool {
+pub(crate) fn is_dir(info: &EntryInfo) -> bool {
     info.kind() == Kind::Dir
 }
 
 /// Returns the origin of a directory, if its node has sent it.
-pub(super) fn origin_of(info: &EntryInfo) -> Option<DirOrigin> {
+pub(crate) fn origin_of(info: &EntryInfo) -> Option<DirOrigin> {
     match info {
         EntryInfo::Dir(dir) => dir.origin(),
         _ => None,
@@ -16,19 +16,19 @@ pub(super) fn origin_of(info: &EntryInfo) -> Option<DirOrigin> {
 }
 
 /// Returns whether the entry is a directory that its shard prunes once it holds nothing.
-pub(super) fn is_implicit(info: &EntryInfo) -> bool {
+pub(crate) fn is_implicit(info: &EntryInfo) -> bool {
     origin_of(info) == Some(DirOrigin::Implicit)
 }
 
 /// Returns the attributes of an entry that a comparison or a stat has returned.
-pub(super) fn attrs_of(info: &EntryInfo) -> &Attrs {
+pub(crate) fn attrs_of(info: &EntryInfo) -> &Attrs {
     info.attrs().expect("only a listing has bare entries")
 }
 
 /// Returns whether two files of one cluster are the same version, apart from rewrites.
 /// The time of the commit tells
 /// versions apart whose ETags are withheld from the user.
-pub(super) fn is_same_version(old: &FileInfo, new: &FileInfo) -> bool {
+pub(crate) fn is_same_version(old: &FileInfo, new: &FileInfo) -> bool {
     if old.visible_etag().is_some() && new.visible_etag().is_some() {
         return old.content_etag() == new.content_etag();
     }
@@ -36,7 +36,7 @@ pub(super) fn is_same_version(old: &FileInfo, new: &FileInfo) -> bool {
 }
 
 /// Returns whether two entries of one cluster are certainly equal, with everything below them.
-pub(super) fn is_unchanged(old: &EntryInfo, new: &EntryInfo) -> bool {
+pub(crate) fn is_unchanged(old: &EntryInfo, new: &EntryInfo) -> bool {
     match (old, new) {
         (EntryInfo::Dir(old), EntryInfo::Dir(new)) => old.has_same_subtree(new),
         (EntryInfo::File(old), EntryInfo::File(new)) => {
@@ -50,7 +50,7 @@ pub(super) fn is_unchanged(old: &EntryInfo, new: &EntryInfo) -> bool {
 
 /// Returns whether one file may be an exact copy of another, also in another cluster. Unless both
 /// have a hash, this says little about their content.
-pub(super) fn may_be_copy(one: &FileInfo, other: &FileInfo) -> bool {
+pub(crate) fn may_be_copy(one: &FileInfo, other: &FileInfo) -> bool {
     let s3_etag = |file: &FileInfo| file.attrs.extensions.get::<S3Checksum>();
     let hashes = one.hash().zip(other.hash());
     let is_special = matches!(one.content, Content::Special(_));
@@ -64,7 +64,7 @@ pub(super) fn may_be_copy(one: &FileInfo, other: &FileInfo) -> bool {
 
 /// Returns the fields of the policy that an entry sets itself, except the versioning. That cannot be
 /// undone, so no rollback or mirror sets it.
-pub(super) fn own_policy(info: Option<&EntryInfo>) -> Policy {
+pub(crate) fn own_policy(info: Option<&EntryInfo>) -> Policy {
     match info {
         Some(EntryInfo::Dir(dir)) => Policy {
             versioning: None,
@@ -75,6 +75,6 @@ pub(super) fn own_policy(info: Option<&EntryInfo>) -> Policy {
 }
 
 /// Returns whether the entry is a directory that is known to have delete markers below it.
-pub(super) fn has_markers(info: &EntryInfo) -> bool {
+pub(crate) fn has_markers(info: &EntryInfo) -> bool {
     matches!(info, EntryInfo::Dir(dir) if dir.has_markers())
 }

@@ -10,22 +10,20 @@
 //!
 //! # Modules
 //! From the top layer down:
-//! - `mirror/`, `clone`, `rollback`, `changes`: the four verbs
+//! - `clone`, `rollback`, `changes`: the verbs, except for `crate::mirror`
 //! - `apply/`: applies differences with batched, conditional operations
 //! - `walk`: the comparison; `compare`: its rules for one entry
 //! - `tree`: one side; `attrs`: the attributes that a copy should have
 
-mod apply;
-mod attrs;
+pub(crate) mod apply;
+pub(crate) mod attrs;
 mod changes;
 mod clone;
-mod compare;
-mod mirror;
+pub(crate) mod compare;
 mod rollback;
-mod tree;
-mod walk;
+pub(crate) mod tree;
+pub(crate) mod walk;
 
 pub use apply::ApplyOptions;
 pub use changes::{ChangeKind, SnapshotChange, SnapshotDiff};
-pub use mirror::{MirrorOptions, MirrorReport};
 pub use rollback::RollbackReport;

@@ -63,14 +63,14 @@ impl<'a> Snapshots<'a> {
 
 impl RemoteTree {
     /// Creates the snapshot `before-rollback-TIME`, and returns its name.
-    pub(super) async fn save_state(&self) -> Result<Name> {
+    pub(crate) async fn save_state(&self) -> Result<Name> {
         let created = self.create_snapshot("before-rollback-", SnapshotOrigin::Rollback, &[]);
         Ok(created.await?.name)
     }
 
     /// Creates a snapshot whose name is `prefix` and the time. Waits for the next second if that name
     /// exists, or is among `taken`.
-    pub(super) async fn create_snapshot(
+    pub(crate) async fn create_snapshot(
         &self,
         prefix: &str,
         origin: SnapshotOrigin,

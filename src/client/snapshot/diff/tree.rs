@@ -12,18 +12,18 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 
 /// Concurrent requests that each concern one entry. Enough to hide the round trips within a site.
-pub(super) const CONCURRENT_READS_MAX: usize = 32;
+pub(crate) const CONCURRENT_READS_MAX: usize = 32;
 const LEVEL: ReadLevel = ReadLevel::Linearizable;
 
 /// A directory in a cluster, with everything below it.
 #[derive(Clone)]
 pub(crate) struct RemoteTree {
-    pub(super) client: Client,
-    pub(super) root: DfsPath,
+    pub(crate) client: Client,
+    pub(crate) root: DfsPath,
 }
 
 impl RemoteTree {
-    pub(super) fn new(client: &Client, root: &DfsPath) -> RemoteTree {
+    pub(crate) fn new(client: &Client, root: &DfsPath) -> RemoteTree {
         RemoteTree {
             client: client.clone(),
             root: root.clone(),
@@ -31,33 +31,33 @@ impl RemoteTree {
     }
 
     /// Returns the tree of one of this directory's snapshots.
-    pub(super) fn snapshot(&self, name: &Name) -> Result<RemoteTree> {
+    pub(crate) fn snapshot(&self, name: &Name) -> Result<RemoteTree> {
         Ok(RemoteTree::new(&self.client, &self.root.snapshot(name)?))
     }
 
     /// Returns whether file ids, ETags and validators of the two trees can be compared.
-    pub(super) fn shares_cluster_with(&self, other: &RemoteTree) -> bool {
+    pub(crate) fn shares_cluster_with(&self, other: &RemoteTree) -> bool {
         self.cluster() == other.cluster()
     }
 
-    pub(super) fn cluster(&self) -> ClusterId {
+    pub(crate) fn cluster(&self) -> ClusterId {
         self.client.rpc.with_hello(|hello| hello.cluster)
     }
 
     /// Returns whether an entry is the cluster's `/`, whose policy holds the cluster's defaults.
-    pub(super) fn has_cluster_defaults(&self, relative: &DfsPath) -> bool {
+    pub(crate) fn has_cluster_defaults(&self, relative: &DfsPath) -> bool {
         let snapshot = self.root.split_snapshot();
         relative.is_root() && snapshot.map_or(self.root.is_root(), |it| it.dir.is_root())
     }
 
     /// Returns the absolute path of an entry. Fails if that is too long.
-    pub(super) fn path(&self, relative: &DfsPath) -> Result<DfsPath> {
+    pub(crate) fn path(&self, relative: &DfsPath) -> Result<DfsPath> {
         let mut names = relative.names();
         names.try_fold(self.root.clone(), |path, name| path.join(&name))
     }
 
     /// Returns the attributes of a directory. Fails for any other kind of entry.
-    pub(super) async fn stat_dir(&self, relative: &DfsPath) -> Result<EntryInfo> {
+    pub(crate) async fn stat_dir(&self, relative: &DfsPath) -> Result<EntryInfo> {
         let path = self.path(relative)?;
         match self.client.fs().stat(&path, LEVEL).await? {
             dir @ EntryInfo::Dir(_) => Ok(dir),
@@ -66,7 +66,7 @@ impl RemoteTree {
     }
 
     /// Returns the attributes of the top directory; `None` if it does not exist.
-    pub(super) async fn find_root(&self) -> Result<Option<EntryInfo>> {
+    pub(crate) async fn find_root(&self) -> Result<Option<EntryInfo>> {
         match self.stat_dir(&DfsPath::root()).await {
             Err(error) if error.code == Code::NotFound && !is_fatal(&error) => Ok(None),
             found => found.map(Some),
@@ -74,7 +74,7 @@ impl RemoteTree {
     }
 
     /// Returns the attributes of each entry; `None` for one that does not exist.
-    pub(super) async fn find_all(
+    pub(crate) async fn find_all(
         &self,
         entries: &[DfsPath],
     ) -> Result<Vec<Result<Option<EntryInfo>>>> {
@@ -94,7 +94,7 @@ impl RemoteTree {
     }
 
     /// Opens files with as few requests as possible.
-    pub(super) async fn open_all(&self, files: &[DfsPath]) -> Result<Vec<Result<OpenVersion>>> {
+    pub(crate) async fn open_all(&self, files: &[DfsPath]) -> Result<Vec<Result<OpenVersion>>> {
         let mut sources = Vec::with_capacity(files.len());
         for relative in files {
             sources.push((self.path(relative)?, None));
@@ -112,7 +112,7 @@ impl RemoteTree {
 
     /// Returns the extended attributes of each entry, given its attributes. An absent entry has none.
     /// Files share their requests, and an entry without extended attributes needs none.
-    pub(super) fn xattrs_of<'a>(
+    pub(crate) fn xattrs_of<'a>(
         &'a self,
         entries: Vec<(&'a DfsPath, Option<&'a EntryInfo>)>,
     ) -> BoxFuture<'a, Result<Vec<Result<Xattrs>>>> {
@@ -156,12 +156,12 @@ impl RemoteTree {
 }
 
 /// Returns whether an error ends the whole command, because the other entries would fail too.
-pub(super) fn is_fatal(error: &Error) -> bool {
+pub(crate) fn is_fatal(error: &Error) -> bool {
     is_transient(error) || error.is(Reason::NoSuchSnapshot) || error.code == Code::NoSpace
 }
 
 /// Returns whether the error of a read proves that the path does not exist.
-pub(super) fn is_absent(error: &Error) -> bool {
+pub(crate) fn is_absent(error: &Error) -> bool {
     matches!(
         error.reason,
         Some(Reason::NoSuchEntry | Reason::AncestorNotDir { .. } | Reason::NotDir { .. })

@@ -22,17 +22,17 @@ const READ_AHEAD_ENTRIES_MAX: usize = 8 * PAGE_ENTRIES_MAX;
 
 /// A name under which the two trees may differ. If both have it, it is a directory in both or in
 /// neither: a change between the two is a removal, followed by a creation. Neither side is bare.
-pub(super) struct EntryDiff {
+pub(crate) struct EntryDiff {
     /// The relative path.
-    pub(super) path: DfsPath,
-    pub(super) old: Option<EntryInfo>,
-    pub(super) new: Option<EntryInfo>,
+    pub(crate) path: DfsPath,
+    pub(crate) old: Option<EntryInfo>,
+    pub(crate) new: Option<EntryInfo>,
     /// Both are the same version of one file, so at most their attributes differ.
-    pub(super) is_same_version: bool,
+    pub(crate) is_same_version: bool,
 }
 
 /// What a [`DiffWalk`] yields.
-pub(super) enum DiffStep {
+pub(crate) enum DiffStep {
     /// A directory is followed by the steps below it, and then by its `Leave`.
     Entry(Box<EntryDiff>),
     Leave(DfsPath),
@@ -41,7 +41,7 @@ pub(super) enum DiffStep {
 }
 
 /// The comparison of an old tree with a new one.
-pub(super) struct DiffWalk {
+pub(crate) struct DiffWalk {
     old: RemoteTree,
     new: RemoteTree,
     /// Ids and validators are comparable. Otherwise the walk yields every entry.
@@ -49,7 +49,7 @@ pub(super) struct DiffWalk {
     /// The next one last.
     slots: Vec<Slot>,
     /// The entries other than directories that were skipped because they are equal.
-    pub(super) unchanged_files: u64,
+    pub(crate) unchanged_files: u64,
 }
 
 enum Slot {
@@ -78,7 +78,7 @@ struct SideListing {
 
 impl EntryDiff {
     /// Returns the new entry, or else the old one.
-    pub(super) fn info(&self) -> &EntryInfo {
+    pub(crate) fn info(&self) -> &EntryInfo {
         let info = self.new.as_ref().or(self.old.as_ref());
         info.expect("one of the trees has the entry")
     }
@@ -89,7 +89,7 @@ impl DiffWalk {
     ///
     /// # Errors
     /// `not_found` if `new` or a snapshot does not exist; `conflict` if either is not a directory.
-    pub(super) async fn start(old: Option<&RemoteTree>, new: &RemoteTree) -> Result<DiffWalk> {
+    pub(crate) async fn start(old: Option<&RemoteTree>, new: &RemoteTree) -> Result<DiffWalk> {
         let top = DfsPath::root();
         let new_root = new.stat_dir(&top).await?;
         let old_root = match old {
@@ -116,7 +116,7 @@ impl DiffWalk {
     ///
     /// # Errors
     /// Only those that end the walk: an unavailable cluster, or a snapshot that was removed.
-    pub(super) fn next_steps(&mut self, count: usize) -> BoxFuture<'_, Result<Vec<DiffStep>>> {
+    pub(crate) fn next_steps(&mut self, count: usize) -> BoxFuture<'_, Result<Vec<DiffStep>>> {
         Box::pin(async move {
             let mut steps = Vec::new();
             while steps.len() < count {

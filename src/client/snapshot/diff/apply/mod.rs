@@ -22,4 +22,4 @@ mod run;
 mod transfer;
 
 pub use job::ApplyOptions;
-pub(super) use job::{ApplyJob, ApplyMode, MirrorBase};
+pub(crate) use job::{ApplyJob, ApplyMode, MirrorBase};

@@ -4,10 +4,10 @@
 use crate::api::options::OpIds;
 use crate::client::{Client, Snapshots};
 use crate::lock::{LockGuard, LockOptions};
+use crate::mirror::check::{TargetCheck, find_missing_entry, may_have_markers};
+use crate::mirror::history::MirrorHistory;
 use crate::snapshot::diff::apply::{ApplyJob, ApplyMode, ApplyOptions, MirrorBase};
 use crate::snapshot::diff::attrs::AttrMapper;
-use crate::snapshot::diff::mirror::check::{TargetCheck, find_missing_entry, may_have_markers};
-use crate::snapshot::diff::mirror::history::MirrorHistory;
 use crate::snapshot::diff::tree::RemoteTree;
 use crate::sync::{SyncProgress, SyncReport};
 use dfs_core::error::{Code, Error, Reason, Result};
