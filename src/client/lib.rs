@@ -192,11 +192,11 @@ pub use snapshot::manage::SnapshotReport;
 pub use snapshot::temporary::TemporarySnapshot;
 pub use sync::{Direction, SyncChange, SyncOptions, SyncProgress, SyncReport};
 pub use transfer::exclude::Excludes;
-pub use transfer::import::{ImportContent, ImportEntry, ImportFile, ImportPart};
-pub use transfer::import::{ImportOptions, ImportTree, PartStore};
 pub use transfer::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
 pub use transfer::progress::{NoProgress, Progress};
 pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
+pub use transfer::restore::{PartStore, RestoreOptions, RestoreTree};
+pub use transfer::restore::{RestoreContent, RestoreEntry, RestoreFile, RestorePart};
 pub use upload::options::{Overwrite, PutOptions};
 #[doc(hidden)]
 pub use upload::rename::{CopyRename, MovedFile};

@@ -1,4 +1,4 @@
-//! Restores a file or directory of a backup. `walk` reads it as an [`ImportTree`], which the client
+//! Restores a file or directory of a backup. `walk` reads it as an [`RestoreTree`], which the client
 //! library writes to a local path, a stream or a cluster. A restore takes no lock.
 
 #[cfg(test)]
@@ -7,7 +7,7 @@ mod walk;
 
 use crate::repository::{Backup, Repository};
 use dfs_client::{
-    Accounts, Client, ImportContent, ImportEntry, ImportOptions, ImportTree, OpIds, Progress,
+    Accounts, Client, OpIds, Progress, RestoreContent, RestoreEntry, RestoreOptions, RestoreTree,
     TreeReport,
 };
 use dfs_client::{SyncProgress, SyncReport, names};
@@ -35,8 +35,8 @@ pub struct RestoreSource {
     file_name: Option<Name>,
     /// The total size of its files.
     bytes: u64,
-    tree: ImportTree<'static>,
-    options: ImportOptions,
+    tree: RestoreTree<'static>,
+    options: RestoreOptions,
 }
 
 impl RestoreSource {
@@ -48,7 +48,7 @@ impl RestoreSource {
         repository: &'a Repository,
         backup: &'a Backup,
         subpath: DfsPath,
-        options: ImportOptions,
+        options: RestoreOptions,
     ) -> BoxFuture<'a, Result<RestoreSource>> {
         Box::pin(async move {
             let env = repository.env().clone();
@@ -58,7 +58,7 @@ impl RestoreSource {
             Ok(RestoreSource {
                 file_name: (root.kind != Kind::Dir).then(|| root.name.clone()),
                 bytes: root.size,
-                tree: ImportTree {
+                tree: RestoreTree {
                     id: *id.0.first_chunk().expect("a hash has 32 bytes"),
                     entries: walk::entries(&env, &reader, &backup.manifest, &subpath, root),
                     store: Arc::new(reader),
@@ -86,7 +86,7 @@ impl RestoreSource {
         let flag = found.clone();
         let source = backup.manifest.path.names().chain(self.subpath.names());
         let roots: [Vec<Name>; 2] = [source.collect(), target.names().collect()];
-        let check = move |entry: &ImportEntry| {
+        let check = move |entry: &RestoreEntry| {
             if roots.iter().any(|root| is_of_bucket(entry, root, &buckets)) {
                 flag.store(true, Ordering::Relaxed);
             }
@@ -96,7 +96,7 @@ impl RestoreSource {
         found
     }
 
-    /// Writes it to a local path. Fails like [`ImportTree::write_local`].
+    /// Writes it to a local path. Fails like [`RestoreTree::write_local`].
     pub fn write_local<'a>(
         self,
         target: &Path,
@@ -115,7 +115,7 @@ impl RestoreSource {
         })
     }
 
-    /// Writes it into a cluster. Fails like [`Files::import`](dfs_client::Files::import).
+    /// Writes it into a cluster. Fails like [`Files::restore_tree`](dfs_client::Files::restore_tree).
     pub fn write_to_cluster<'a>(
         self,
         client: &'a Client,
@@ -137,7 +137,7 @@ impl RestoreSource {
             progress.expect(0, self.bytes);
             client
                 .files()
-                .import(self.tree, &target, self.options, progress)
+                .restore_tree(self.tree, &target, self.options, progress)
                 .await
         })
     }
@@ -177,7 +177,7 @@ impl RestoreSource {
     /// Writes the content of a regular file to `to`.
     ///
     /// # Errors
-    /// `usage` for a directory; those of [`ImportTree::write_stream`].
+    /// `usage` for a directory; those of [`RestoreTree::write_stream`].
     pub async fn write_stream(self, to: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<()> {
         if self.file_name.is_none() {
             let error = Error::usage("a directory cannot be written to standard output");
@@ -190,14 +190,14 @@ impl RestoreSource {
 
 /// Returns whether an entry of the tree at `root` is a bucket, or an object below the root. Objects
 /// count because only the nodes know whether `buckets` is the directory that they serve.
-fn is_of_bucket(entry: &ImportEntry, root: &[Name], buckets: &DfsPath) -> bool {
+fn is_of_bucket(entry: &RestoreEntry, root: &[Name], buckets: &DfsPath) -> bool {
     match &entry.content {
-        ImportContent::Dir(..) => {
+        RestoreContent::Dir(..) => {
             let mut names = root.iter().cloned().chain(entry.path.names());
             names.next_back().is_some() && names.eq(buckets.names())
         }
-        ImportContent::File(file) => file.s3_checksum.is_some() && !entry.path.is_root(),
-        ImportContent::Special(_) => false,
+        RestoreContent::File(file) => file.s3_checksum.is_some() && !entry.path.is_root(),
+        RestoreContent::Special(_) => false,
     }
 }
 

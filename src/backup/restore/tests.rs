@@ -3,7 +3,7 @@
 use crate::format::{BackupEntry, Base64, Hex, Manifest};
 use crate::repository::{BackupSession, BlobKind, Repository, RepositoryOptions};
 use crate::restore::RestoreSource;
-use dfs_client::{ImportOptions, NoProgress, TreeReport};
+use dfs_client::{NoProgress, RestoreOptions, TreeReport};
 use dfs_core::limits::DEPTH_MAX;
 use dfs_core::types::{DfsPath, Kind, Name};
 use serde_json::{Value, json};
@@ -56,7 +56,7 @@ impl Sandbox {
         });
         let manifest = Manifest::decode(manifest.to_string().as_bytes()).unwrap();
         let backup = self.session.commit(manifest).await.unwrap();
-        let options = ImportOptions {
+        let options = RestoreOptions {
             archive: true,
             overwrite: true,
             window_bytes: 1 << 20,

@@ -6,7 +6,7 @@
 use crate::format::{BackupEntry, BackupExtent, BlobRef, Manifest};
 use crate::repository::BlobReader;
 use bytes::Bytes;
-use dfs_client::{ImportContent, ImportEntry, ImportFile, ImportPart, PartStore};
+use dfs_client::{PartStore, RestoreContent, RestoreEntry, RestoreFile, RestorePart};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Kind, Policy, S3Checksum, Special, Xattrs};
 use dfs_env::Env;
@@ -50,7 +50,7 @@ pub(super) fn entries(
     manifest: &Manifest,
     subpath: &DfsPath,
     root: BackupEntry,
-) -> BoxStream<'static, Result<ImportEntry>> {
+) -> BoxStream<'static, Result<RestoreEntry>> {
     let walk = BackupWalk {
         env: env.clone(),
         reader: reader.clone(),
@@ -63,7 +63,7 @@ pub(super) fn entries(
 }
 
 impl PartStore for BlobReader {
-    fn read_parts(&self, parts: Vec<ImportPart>) -> BoxFuture<'_, Vec<Result<Bytes>>> {
+    fn read_parts(&self, parts: Vec<RestorePart>) -> BoxFuture<'_, Vec<Result<Bytes>>> {
         let blobs = parts.into_iter().map(|part| BlobRef {
             hash: part.hash.into(),
             len: part.bytes() as u32,
@@ -74,7 +74,7 @@ impl PartStore for BlobReader {
 
 impl BackupWalk {
     /// Returns the next entry, or the error that hides some. `None` at the end.
-    async fn next(&mut self) -> Option<Result<ImportEntry>> {
+    async fn next(&mut self) -> Option<Result<RestoreEntry>> {
         if let Some(root) = self.root.take() {
             let listing = open_listing(&self.env, &self.reader, &root);
             return Some(self.visit(DfsPath::root(), root, listing).await);
@@ -108,7 +108,7 @@ impl BackupWalk {
         path: DfsPath,
         entry: BackupEntry,
         listing: Option<Listing>,
-    ) -> Result<ImportEntry> {
+    ) -> Result<RestoreEntry> {
         if let Some(listing) = listing {
             self.enter(path.clone(), listing);
         }
@@ -117,7 +117,7 @@ impl BackupWalk {
             .xattrs
             .into_iter()
             .map(|(name, value)| (name, value.0));
-        Ok(ImportEntry {
+        Ok(RestoreEntry {
             content: content.map_err(|error| self.error_at(&path, error))?,
             path,
             mode: entry.mode,
@@ -174,17 +174,17 @@ fn open_listing(env: &Env, reader: &BlobReader, entry: &BackupEntry) -> Option<L
     Some(parts.map(stream::iter).flatten_stream().boxed())
 }
 
-async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<ImportContent> {
+async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<RestoreContent> {
     let special = match entry.kind {
         Kind::Dir => {
             let policy = entry.policy.as_deref().copied().map(Policy::from);
             let policy = Box::new(policy.unwrap_or_default());
             let quota = entry.quota.as_deref().copied().unwrap_or_default();
-            return Ok(ImportContent::Dir(policy, entry.origin, quota));
+            return Ok(RestoreContent::Dir(policy, entry.origin, quota));
         }
         Kind::File => {
             let file = file_of(reader, entry).await?;
-            return Ok(ImportContent::File(Arc::new(file)));
+            return Ok(RestoreContent::File(Arc::new(file)));
         }
         Kind::Symlink => entry
             .target
@@ -197,11 +197,11 @@ async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<ImportCo
         Kind::DeleteMarker => None,
     };
     let special = special.ok_or_else(|| Error::corrupt("its entry does not fit its type"))?;
-    Ok(ImportContent::Special(special))
+    Ok(RestoreContent::Special(special))
 }
 
 /// Reads the extents of a file, and keeps those that are not holes.
-async fn file_of(reader: &BlobReader, entry: &BackupEntry) -> Result<ImportFile> {
+async fn file_of(reader: &BlobReader, entry: &BackupEntry) -> Result<RestoreFile> {
     let mut parts = Vec::with_capacity(entry.extents.len());
     let mut offset = 0;
     let mut add = |extent: BackupExtent| {
@@ -209,11 +209,11 @@ async fn file_of(reader: &BlobReader, entry: &BackupEntry) -> Result<ImportFile>
         offset = span.end;
         if let Some(blob) = extent.blob() {
             let hash = blob.hash.into();
-            parts.push(ImportPart { span, hash });
+            parts.push(RestorePart { span, hash });
         }
     };
     reader.visit_extents(entry, &mut add).await?;
-    Ok(ImportFile {
+    Ok(RestoreFile {
         size: entry.size,
         s3_checksum: entry
             .s3_etag

@@ -34,7 +34,7 @@
 //! - `reader`: one piece into memory, optionally through the `cache`; `prefetch`: small files into it
 //! - `piece`: what to read of each extent; `fetch`: one range of a chunk, into a `sink`
 //! - `request`: the requests for such a range
-//! - `export`: the extents of files, for a backup; `import`: a backup to a local directory
+//! - `export`: the extents of files, for a backup; `restore`: a backup to a local directory
 //! - `file_hash`: verification of an entire file
 
 mod batches;
@@ -45,7 +45,6 @@ pub(crate) mod export;
 pub(crate) mod fetch;
 mod file_hash;
 mod get;
-mod import;
 mod links;
 mod options;
 pub(crate) mod piece;
@@ -54,6 +53,7 @@ pub(crate) mod prefetch;
 pub(crate) mod read_ahead;
 pub(crate) mod reader;
 mod request;
+mod restore;
 mod sink;
 mod stream;
 #[cfg(test)]

@@ -29,18 +29,18 @@
 //! - `compare`: what to do about it
 //! - `target`: does it, through `push` in the cluster or `pull` on the local side
 //!
-//! `import/` likewise writes only what differs, but its source is a backup.
+//! `restore/` likewise writes only what differs, but its source is a backup.
 
 mod compare;
 mod directory;
 mod files;
-mod import;
 mod item;
 mod listing;
 mod options;
 mod pull;
 mod push;
 mod report;
+mod restore;
 mod root;
 mod run;
 mod schedule;

@@ -5,20 +5,20 @@
 //! - `pacer`, with `gate`: the chunks in flight and the bandwidth of a transfer
 //! - `local`, `sparse`: reads of local files
 //! - `exclude`: the entries that a tree transfer leaves out
-//! - `import`: a tree whose content is outside the cluster, as in a backup
+//! - `restore`: a tree whose content is outside the cluster, as in a backup
 //! - `small_files`: groups small files into requests
 //! - `progress`, `report`: callbacks and results for the caller
 //! - `owners`: matches the accounts of two clusters
 
 pub(crate) mod exclude;
 mod gate;
-pub(crate) mod import;
 pub(crate) mod local;
 pub(crate) mod memory;
 pub(crate) mod owners;
 pub(crate) mod pacer;
 pub(crate) mod progress;
 pub(crate) mod report;
+pub(crate) mod restore;
 pub(crate) mod small_files;
 pub(crate) mod sparse;
 pub(crate) mod tree_hash;

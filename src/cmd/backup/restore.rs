@@ -13,7 +13,7 @@ use crate::support::transfer::{show_sync, show_tree, sync_outcome, tree_outcome}
 use dfs_backup::RestoreSource;
 use dfs_backup::format::Manifest;
 use dfs_client::location::Location;
-use dfs_client::{ImportOptions, Progress};
+use dfs_client::{Progress, RestoreOptions};
 use dfs_core::error::Error;
 use dfs_core::types::DfsPath;
 use dfs_gateway_server::bucket::DIRECTORY_DEFAULT;
@@ -89,7 +89,7 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let remote = remote_target(&args)?;
     let subpath = DfsPath::parse(&format!("/{}", args.path.as_deref().unwrap_or_default()))?;
-    let options = ImportOptions {
+    let options = RestoreOptions {
         archive: args.archive,
         overwrite: args.overwrite,
         window_bytes: cx.window_bytes(),

@@ -7,9 +7,9 @@ pub(crate) mod part;
 mod stream;
 
 use crate::local::LocalStat;
-use crate::transfer::import::{ImportFile, PartStore};
 use crate::transfer::local::{LocalFile, LocalSource};
 use crate::transfer::memory::{MemoryShare, ShareMember};
+use crate::transfer::restore::{PartStore, RestoreFile};
 use crate::upload::attrs::{CopiedAttrs, Fidelity};
 use crate::upload::source::part::{Part, PartBytes};
 use crate::upload::source::stream::{StreamInput, StreamSource};
@@ -29,7 +29,7 @@ pub(crate) enum UploadSource<'a> {
     File(Arc<LocalFile>),
     Stream(Box<StreamSource<'a>>),
     /// Each of its parts becomes one chunk.
-    Imported(Arc<ImportFile>, Arc<dyn PartStore>),
+    Backup(Arc<RestoreFile>, Arc<dyn PartStore>),
 }
 
 impl<'a> UploadSource<'a> {
@@ -79,7 +79,7 @@ impl<'a> UploadSource<'a> {
         match self {
             UploadSource::Memory(bytes) => Some(bytes.len() as u64),
             UploadSource::File(file) => Some(file.size()),
-            UploadSource::Imported(file, _) => Some(file.size),
+            UploadSource::Backup(file, _) => Some(file.size),
             UploadSource::Stream(_) => None,
         }
     }
@@ -87,7 +87,7 @@ impl<'a> UploadSource<'a> {
     pub(crate) fn has_holes(&self) -> bool {
         match self {
             UploadSource::File(file) => file.has_holes(),
-            UploadSource::Imported(file, _) => file.has_holes(),
+            UploadSource::Backup(file, _) => file.has_holes(),
             UploadSource::Memory(_) | UploadSource::Stream(_) => false,
         }
     }
@@ -105,7 +105,7 @@ impl<'a> UploadSource<'a> {
     pub(crate) fn running_hash(&self) -> Option<ChunkHash> {
         match self {
             UploadSource::Stream(stream) => stream.running_hash(),
-            UploadSource::Memory(_) | UploadSource::File(_) | UploadSource::Imported(..) => None,
+            UploadSource::Memory(_) | UploadSource::File(_) | UploadSource::Backup(..) => None,
         }
     }
 
@@ -125,8 +125,8 @@ impl<'a> UploadSource<'a> {
                 env.run_blocking(move || file.read_all()).await.map(Some)
             }
             UploadSource::Stream(stream) => stream.read_if_small(bytes_max).await,
-            // An import embeds its small files itself, in batches.
-            UploadSource::Imported(..) => Ok(None),
+            // A restore embeds its small files itself, in batches.
+            UploadSource::Backup(..) => Ok(None),
         }
     }
 
@@ -166,7 +166,7 @@ impl<'a> UploadSource<'a> {
                     span,
                 }))
             }
-            UploadSource::Imported(file, store) => {
+            UploadSource::Backup(file, store) => {
                 let index = file.parts.partition_point(|part| part.span.end <= offset);
                 let Some(part) = file.parts.get(index) else {
                     return Ok(None);
@@ -174,7 +174,7 @@ impl<'a> UploadSource<'a> {
                 let permit = memory.acquire(part.bytes()).await;
                 Ok(Some(Part {
                     is_last: index + 1 == file.parts.len(),
-                    bytes: PartBytes::Imported(part.clone(), store.clone()),
+                    bytes: PartBytes::Backup(part.clone(), store.clone()),
                     memory: Some(permit),
                     span: part.span.clone(),
                 }))
@@ -207,7 +207,7 @@ impl<'a> UploadSource<'a> {
                 env.run_blocking(move || file.hash_without_holes()).await
             }
             UploadSource::Stream(stream) => stream.hash_to_end().await,
-            UploadSource::Imported(file, _) => file
+            UploadSource::Backup(file, _) => file
                 .hash()
                 .ok_or_else(|| Error::failed("the file has no hash")),
         }

@@ -1,8 +1,8 @@
 //! The part of a source that becomes one chunk.
 
-use crate::transfer::import::{ImportPart, PartStore};
 use crate::transfer::local::LocalFile;
 use crate::transfer::memory::{MemoryPermit, MemoryShare};
+use crate::transfer::restore::{PartStore, RestorePart};
 use crate::transfer::tree_hash::{PIECE_BYTES, PartHasher};
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -31,7 +31,7 @@ pub(crate) enum PartBytes {
     InFile(Arc<LocalFile>, Range<u64>),
     InMemory(Bytes),
     /// They are also read later.
-    Imported(ImportPart, Arc<dyn PartStore>),
+    Backup(RestorePart, Arc<dyn PartStore>),
 }
 
 impl PartBytes {
@@ -45,7 +45,7 @@ impl PartBytes {
     ) -> Result<(Bytes, PartHasher)> {
         let bytes = match self {
             PartBytes::InMemory(bytes) => bytes,
-            PartBytes::Imported(part, store) => part.read(&store).await?,
+            PartBytes::Backup(part, store) => part.read(&store).await?,
             PartBytes::InFile(file, span) => {
                 let memory = memory.clone();
                 let read = move || {

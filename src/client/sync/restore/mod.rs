@@ -1,4 +1,4 @@
-//! Writes an [`ImportTree`] into the cluster. It keeps no state of its own: a repeated run skips the
+//! Writes an [`RestoreTree`] into the cluster. It keeps no state of its own: a repeated run skips the
 //! files that are equal, and the cluster recognises the chunks of an unfinished one.
 //! `compare` decides which files are equal, and `dry_run` only reports.
 
@@ -6,14 +6,14 @@ mod compare;
 mod dry_run;
 
 use crate::client::Files;
-use crate::sync::import::compare::is_copy;
-use crate::transfer::import::{
-    ImportContent, ImportEntry, ImportOptions, ImportTree, PartStore, differs_error, in_jobs,
-    read_contents, run_jobs,
-};
+use crate::sync::restore::compare::is_copy;
 use crate::transfer::owners::OwnerMap;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{NotKept, TreeReport};
+use crate::transfer::restore::{
+    PartStore, RestoreContent, RestoreEntry, RestoreOptions, RestoreTree, differs_error, in_jobs,
+    read_contents, run_jobs,
+};
 use crate::upload::attrs::{CopiedAttrs, without_public_grant};
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::source::UploadSource;
@@ -36,13 +36,13 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// Files to write, each with the version that it replaces. Their paths are those in the cluster.
-type Job = Vec<(ImportEntry, Option<ETag>)>;
+type Job = Vec<(RestoreEntry, Option<ETag>)>;
 
-struct TreeImport<'a> {
+struct TreeRestore<'a> {
     tree: TreeWriter<'a>,
     root: &'a DfsPath,
     store: Arc<dyn PartStore>,
-    options: ImportOptions,
+    options: RestoreOptions,
     owners: OwnerMap,
     /// The last entry that was rejected. Everything below it is skipped.
     rejected: Mutex<Option<DfsPath>>,
@@ -58,11 +58,11 @@ impl<'a> Files<'a> {
     /// # Errors
     /// Only failures of the whole tree: the cluster or the store is unavailable, the cluster is full,
     /// or the root cannot be created.
-    pub fn import(
+    pub fn restore_tree(
         self,
-        source: ImportTree<'a>,
+        source: RestoreTree<'a>,
         to: &'a DfsPath,
-        options: ImportOptions,
+        options: RestoreOptions,
         progress: &'a dyn Progress,
     ) -> BoxFuture<'a, Result<TreeReport>> {
         Box::pin(async move {
@@ -76,7 +76,7 @@ impl<'a> Files<'a> {
             };
             let writer = Writer::new(self.client, &put_options, progress);
             let accounts = self.client.fs().all_account_names().await?;
-            let import = TreeImport {
+            let restore = TreeRestore {
                 tree: TreeWriter::begin(&writer, to).await?,
                 root: to,
                 store: source.store,
@@ -85,18 +85,18 @@ impl<'a> Files<'a> {
                 rejected: Mutex::default(),
                 dropped_policies: Mutex::default(),
             };
-            import.write_entries(source.entries).await?;
-            let mut report = import.tree.finish().await?;
-            report.not_kept.policies = *import.dropped_policies.lock();
+            restore.write_entries(source.entries).await?;
+            let mut report = restore.tree.finish().await?;
+            report.not_kept.policies = *restore.dropped_policies.lock();
             Ok(report)
         })
     }
 }
 
-impl TreeImport<'_> {
+impl TreeRestore<'_> {
     fn write_entries<'s>(
         &'s self,
-        entries: stream::BoxStream<'s, Result<ImportEntry>>,
+        entries: stream::BoxStream<'s, Result<RestoreEntry>>,
     ) -> BoxFuture<'s, Result<()>> {
         let plan = move |batch| self.plan(batch).boxed();
         let write = move |job| self.write(job).boxed();
@@ -104,7 +104,7 @@ impl TreeImport<'_> {
     }
 
     /// Compares a batch with the cluster, creates its directories, and returns the files to write.
-    async fn plan(&self, batch: Vec<Result<ImportEntry>>) -> Result<Vec<Job>> {
+    async fn plan(&self, batch: Vec<Result<RestoreEntry>>) -> Result<Vec<Job>> {
         let mut entries = Vec::with_capacity(batch.len());
         for entry in batch {
             match entry.and_then(|entry| self.translate(entry)) {
@@ -137,7 +137,7 @@ impl TreeImport<'_> {
     ///
     /// # Errors
     /// If the path is too long, or the entry would belong to an unrelated account.
-    fn translate(&self, mut entry: ImportEntry) -> Result<Option<ImportEntry>> {
+    fn translate(&self, mut entry: RestoreEntry) -> Result<Option<RestoreEntry>> {
         let path = entry.path_below(self.root)?;
         let mut rejected = self.rejected.lock();
         if rejected
@@ -160,7 +160,7 @@ impl TreeImport<'_> {
     }
 
     /// Creates directories, and sets their policies before any file is written in them.
-    async fn make_dirs(&self, dirs: Vec<(ImportEntry, Option<EntryInfo>)>) -> Result<()> {
+    async fn make_dirs(&self, dirs: Vec<(RestoreEntry, Option<EntryInfo>)>) -> Result<()> {
         let mut new_dirs = Vec::with_capacity(dirs.len());
         let mut policies = Vec::new();
         // These are sent alone, because a cluster that is too small rejects the entire request.
@@ -176,7 +176,7 @@ impl TreeImport<'_> {
                 },
                 _ => Policy::default(),
             };
-            if let ImportContent::Dir(policy, ..) = &entry.content
+            if let RestoreContent::Dir(policy, ..) = &entry.content
                 && !self.options.archive
                 && policy.or(&present) != present
             {
@@ -198,7 +198,7 @@ impl TreeImport<'_> {
                 path: entry.path.clone(),
                 attrs: self.attrs_of(&entry),
             });
-            if let ImportContent::Dir(policy, ..) = entry.content
+            if let RestoreContent::Dir(policy, ..) = entry.content
                 && self.options.archive
                 && *policy != Policy::default()
             {
@@ -227,8 +227,8 @@ impl TreeImport<'_> {
 
     /// Returns the operation that gives a directory its quota. It is sent last, because the tree may
     /// have been above its limits.
-    fn quota_op(&self, entry: &ImportEntry, existing: Option<&EntryInfo>) -> Option<Op> {
-        let ImportContent::Dir(.., quota) = entry.content else {
+    fn quota_op(&self, entry: &RestoreEntry, existing: Option<&EntryInfo>) -> Option<Op> {
+        let RestoreContent::Dir(.., quota) = entry.content else {
             return None;
         };
         if !quota.is_set() || matches!(existing, Some(EntryInfo::Dir(dir)) if dir.quota() == quota)
@@ -252,8 +252,8 @@ impl TreeImport<'_> {
     }
 
     /// Returns the operation that gives a directory its origin. An existing marker stays, because an
-    /// import removes nothing. The root never becomes implicit, because it may be a bucket.
-    fn origin_op(&self, entry: &ImportEntry, existing: Option<&EntryInfo>) -> Option<Op> {
+    /// restore removes nothing. The root never becomes implicit, because it may be a bucket.
+    fn origin_op(&self, entry: &RestoreEntry, existing: Option<&EntryInfo>) -> Option<Op> {
         let may_change = match existing {
             Some(EntryInfo::Dir(dir)) => dir.origin() != Some(DirOrigin::Marker),
             other => other.is_none(),
@@ -262,10 +262,10 @@ impl TreeImport<'_> {
             return None;
         }
         match entry.content {
-            ImportContent::Dir(_, DirOrigin::Marker, _) => {
+            RestoreContent::Dir(_, DirOrigin::Marker, _) => {
                 put_marker(&entry.path, &self.attrs_of(entry).changes)
             }
-            ImportContent::Dir(_, DirOrigin::Implicit, _) if entry.path != *self.root => {
+            RestoreContent::Dir(_, DirOrigin::Implicit, _) if entry.path != *self.root => {
                 delete_marker(&entry.path)
             }
             _ => None,
@@ -274,7 +274,7 @@ impl TreeImport<'_> {
 
     /// Returns the files that must be written, and counts the others. With `overwrite` or `archive`,
     /// a file that has the content gets the attributes too.
-    async fn select_files(&self, files: Vec<(ImportEntry, Option<EntryInfo>)>) -> Result<Job> {
+    async fn select_files(&self, files: Vec<(RestoreEntry, Option<EntryInfo>)>) -> Result<Job> {
         let overwrite = self.options.overwrite;
         let mut selected = Vec::with_capacity(files.len());
         let mut attr_changes = Vec::new();
@@ -327,7 +327,7 @@ impl TreeImport<'_> {
         let Some(file) = first.large_file(writer.client.embedded_bytes_max()) else {
             return self.write_small(&job).await;
         };
-        let source = UploadSource::Imported(file.clone(), self.store.clone());
+        let source = UploadSource::Backup(file.clone(), self.store.clone());
         match writer.put(&self.target_of(first, *replaced), source).await {
             Err(error) if error.code == Code::NoSpace => Err(error),
             result => self.tree.record(Kind::File, result),
@@ -336,7 +336,7 @@ impl TreeImport<'_> {
 
     async fn write_small(&self, job: &Job) -> Result<()> {
         let writer = self.tree.writer;
-        let entries: Vec<&ImportEntry> = job.iter().map(|(entry, _)| entry).collect();
+        let entries: Vec<&RestoreEntry> = job.iter().map(|(entry, _)| entry).collect();
         let bytes: u64 = entries.iter().map(|entry| entry.size()).sum();
         let _memory = writer.uploader.memory.acquire(bytes).await;
         writer.uploader.pacer.throttle(bytes).await;
@@ -361,7 +361,7 @@ impl TreeImport<'_> {
         Ok(())
     }
 
-    fn target_of(&self, entry: &ImportEntry, replaced: Option<ETag>) -> WriteTarget {
+    fn target_of(&self, entry: &RestoreEntry, replaced: Option<ETag>) -> WriteTarget {
         WriteTarget {
             placement: Placement::Replace(replaced.map_or(Overwrite::IfAbsent, Overwrite::IfMatch)),
             attrs: self.attrs_of(entry),
@@ -370,7 +370,7 @@ impl TreeImport<'_> {
         }
     }
 
-    fn attrs_of(&self, entry: &ImportEntry) -> CopiedAttrs {
+    fn attrs_of(&self, entry: &RestoreEntry) -> CopiedAttrs {
         let fidelity = self.tree.writer.fidelity;
         let xattrs = without_public_grant(entry.xattrs.clone());
         let mut attrs = fidelity.of_remote(&entry.attrs(), entry.kind(), xattrs);
@@ -381,7 +381,7 @@ impl TreeImport<'_> {
 }
 
 /// A stat does not show the values of extended attributes, so any of them may differ.
-fn may_differ_in_attrs(file: &FileInfo, entry: &ImportEntry) -> bool {
+fn may_differ_in_attrs(file: &FileInfo, entry: &RestoreEntry) -> bool {
     let attrs = &file.attrs;
     attrs.mode != entry.mode
         || (attrs.uid, attrs.gid) != entry.owner

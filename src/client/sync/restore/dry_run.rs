@@ -1,13 +1,15 @@
-//! Reports what an import would do, in the terms of a sync. It only reads: the listings of the source,
+//! Reports what a restore would do, in the terms of a sync. It only reads: the listings of the source,
 //! and the files of the target that may be copies. It compares no attributes but the modification time.
 
 use crate::api::error::is_transient;
 use crate::client::Client;
 use crate::local::{Dir, Entry, ExpectedFile};
-use crate::sync::import::compare::is_copy;
 use crate::sync::report::{SyncChange, SyncProgress, SyncReport};
-use crate::transfer::import::{ImportEntry, ImportOptions, ImportTree, differs_error, run_jobs};
+use crate::sync::restore::compare::is_copy;
 use crate::transfer::report::NotKept;
+use crate::transfer::restore::{
+    RestoreEntry, RestoreOptions, RestoreTree, differs_error, run_jobs,
+};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, Kind, ReadLevel};
@@ -24,7 +26,7 @@ use std::sync::Arc;
 type Planned = Result<Option<SyncChange>>;
 
 struct DryRun<'a> {
-    options: ImportOptions,
+    options: RestoreOptions,
     progress: &'a dyn SyncProgress,
     report: Mutex<SyncReport>,
     /// The last entry that was rejected. Everything below it is skipped.
@@ -38,7 +40,7 @@ struct LocalTarget {
     open_dirs: Vec<Arc<Dir>>,
 }
 
-impl<'a> ImportTree<'a> {
+impl<'a> RestoreTree<'a> {
     /// Reports what [`write_local`](Self::write_local) would do.
     ///
     /// # Errors
@@ -47,7 +49,7 @@ impl<'a> ImportTree<'a> {
         self,
         env: &'a Env,
         to: &'a Path,
-        options: ImportOptions,
+        options: RestoreOptions,
         progress: &'a dyn SyncProgress,
     ) -> BoxFuture<'a, Result<SyncReport>> {
         let mut entries = self.entries;
@@ -73,7 +75,7 @@ impl<'a> ImportTree<'a> {
         })
     }
 
-    /// Reports what [`Files::import`](crate::Files::import) would do.
+    /// Reports what [`Files::restore_tree`](crate::Files::restore_tree) would do.
     ///
     /// # Errors
     /// If the cluster or the store is unavailable, or the root cannot be written.
@@ -81,7 +83,7 @@ impl<'a> ImportTree<'a> {
         self,
         client: &'a Client,
         to: &'a DfsPath,
-        options: ImportOptions,
+        options: RestoreOptions,
         progress: &'a dyn SyncProgress,
     ) -> BoxFuture<'a, Result<SyncReport>> {
         Box::pin(async move {
@@ -93,7 +95,7 @@ impl<'a> ImportTree<'a> {
 }
 
 impl<'a> DryRun<'a> {
-    fn new(options: ImportOptions, progress: &'a dyn SyncProgress) -> Self {
+    fn new(options: RestoreOptions, progress: &'a dyn SyncProgress) -> Self {
         DryRun {
             options,
             progress,
@@ -107,7 +109,7 @@ impl<'a> DryRun<'a> {
         &'s self,
         client: &'s Client,
         to: &'s DfsPath,
-        tree: ImportTree<'s>,
+        tree: RestoreTree<'s>,
     ) -> BoxFuture<'s, Result<()>> {
         let as_job = |batch| future::ok(vec![batch]).boxed();
         let compare = move |batch| self.compare_batch(client, to, batch).boxed();
@@ -118,7 +120,7 @@ impl<'a> DryRun<'a> {
         &self,
         client: &Client,
         to: &DfsPath,
-        batch: Vec<Result<ImportEntry>>,
+        batch: Vec<Result<RestoreEntry>>,
     ) -> Result<()> {
         let mut entries = Vec::new();
         let mut paths = Vec::new();
@@ -136,7 +138,7 @@ impl<'a> DryRun<'a> {
             .stat_many(&paths, ReadLevel::Linearizable)
             .await?;
         for ((entry, path), stat) in entries.into_iter().zip(paths).zip(stats) {
-            let placed = ImportEntry {
+            let placed = RestoreEntry {
                 path,
                 ..entry.clone()
             };
@@ -150,7 +152,12 @@ impl<'a> DryRun<'a> {
         Ok(())
     }
 
-    async fn compare(&self, client: &Client, entry: &ImportEntry, existing: &EntryInfo) -> Planned {
+    async fn compare(
+        &self,
+        client: &Client,
+        entry: &RestoreEntry,
+        existing: &EntryInfo,
+    ) -> Planned {
         match (entry.kind(), existing.kind()) {
             (Kind::Dir, Kind::Dir) => Ok(None),
             (Kind::Dir, kind) => Err(Reason::NotDir { kind }.at(&entry.path)),
@@ -161,7 +168,7 @@ impl<'a> DryRun<'a> {
         }
     }
 
-    fn record(&self, entry: &ImportEntry, planned: Planned) -> Result<()> {
+    fn record(&self, entry: &RestoreEntry, planned: Planned) -> Result<()> {
         let path = &entry.path;
         let mut rejected = self.rejected.lock();
         if rejected
@@ -208,7 +215,7 @@ impl<'a> DryRun<'a> {
 
 impl LocalTarget {
     /// Compares the next entry, without following a link. Blocking.
-    fn compare(&mut self, entry: &ImportEntry) -> Planned {
+    fn compare(&mut self, entry: &RestoreEntry) -> Planned {
         let name = match self.name_of(&entry.path)? {
             Some(name) if name.ensure_replaceable(false).is_err() => name,
             _ => return Ok(Some(creation(entry))),
@@ -247,7 +254,7 @@ impl LocalTarget {
     }
 }
 
-fn creation(entry: &ImportEntry) -> SyncChange {
+fn creation(entry: &RestoreEntry) -> SyncChange {
     match entry.kind() {
         Kind::Dir => SyncChange::Mkdir,
         _ => SyncChange::Copy,

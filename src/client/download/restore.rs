@@ -1,4 +1,4 @@
-//! Writes an [`ImportTree`] to a local directory, or one of its files to a stream. Neither needs a
+//! Writes an [`RestoreTree`] to a local directory, or one of its files to a stream. Neither needs a
 //! cluster. Files are placed as in a download: under a temporary name, and never through a link.
 
 use crate::api::error::is_transient;
@@ -6,14 +6,14 @@ use crate::download::batches::TreeDir;
 use crate::download::cat::output_error;
 use crate::download::reader::zeros;
 use crate::local::{Attributes, ContentIdentity, Entry, ExpectedFile, PartFile};
-use crate::transfer::import::{
-    ImportEntry, ImportFile, ImportOptions, ImportPart, ImportTree, PartStore, differs_error,
-    in_jobs, read_contents, run_jobs,
-};
 use crate::transfer::memory::MemoryShare;
 use crate::transfer::pacer::Pacer;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{NotKept, TreeReport};
+use crate::transfer::restore::{
+    PartStore, RestoreEntry, RestoreFile, RestoreOptions, RestorePart, RestoreTree, differs_error,
+    in_jobs, read_contents, run_jobs,
+};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
@@ -37,7 +37,7 @@ const SMALL_BYTES_MAX: u64 = MIB;
 /// Parts of one file in flight: one is fetched, one verified and one written.
 const PARTS_IN_FLIGHT: usize = 3;
 
-type Job = Vec<(ImportEntry, LocalTarget)>;
+type Job = Vec<(RestoreEntry, LocalTarget)>;
 
 /// Where a file goes.
 struct LocalTarget {
@@ -46,8 +46,8 @@ struct LocalTarget {
     parent: Option<Arc<TreeDir>>,
 }
 
-/// The asynchronous side of an import, which reads the content.
-struct LocalImport<'a> {
+/// The asynchronous side of a restore, which reads the content.
+struct LocalRestore<'a> {
     env: &'a Env,
     store: Arc<dyn PartStore>,
     progress: &'a dyn Progress,
@@ -56,11 +56,11 @@ struct LocalImport<'a> {
     writer: Arc<LocalWriter>,
 }
 
-/// The blocking side of an import, which changes the local tree.
+/// The blocking side of a restore, which changes the local tree.
 struct LocalWriter {
     id: [u8; 16],
     root: Entry,
-    options: ImportOptions,
+    options: RestoreOptions,
     /// The directories from the root down to the last one that was created.
     open_dirs: Mutex<Vec<Arc<TreeDir>>>,
     report: Mutex<TreeReport>,
@@ -68,9 +68,9 @@ struct LocalWriter {
     failures: Mutex<Vec<Error>>,
 }
 
-impl<'a> ImportTree<'a> {
+impl<'a> RestoreTree<'a> {
     /// Writes the tree as the local path `to`, and nothing outside it. A file that is a copy already
-    /// is kept, so repeating an interrupted import finishes it. A failure of a single entry is passed
+    /// is kept, so repeating an interrupted restore finishes it. A failure of a single entry is passed
     /// to `progress` and counted in the report.
     ///
     /// # Errors
@@ -80,13 +80,13 @@ impl<'a> ImportTree<'a> {
         self,
         env: &'a Env,
         to: &'a Path,
-        options: ImportOptions,
+        options: RestoreOptions,
         progress: &'a dyn Progress,
     ) -> BoxFuture<'a, Result<TreeReport>> {
         Box::pin(async move {
             let to = to.to_owned();
             let root = env.run_blocking(move || Entry::at(&to)).await?;
-            let import = LocalImport {
+            let restore = LocalRestore {
                 env,
                 store: self.store,
                 progress,
@@ -101,9 +101,9 @@ impl<'a> ImportTree<'a> {
                     failures: Mutex::default(),
                 }),
             };
-            import.write_entries(self.entries).await?;
-            import.run(|writer| writer.leave_dirs(0)).await?;
-            Ok(import.writer.report.lock().clone())
+            restore.write_entries(self.entries).await?;
+            restore.run(|writer| writer.leave_dirs(0)).await?;
+            Ok(restore.writer.report.lock().clone())
         })
     }
 
@@ -114,11 +114,11 @@ impl<'a> ImportTree<'a> {
     pub fn write_stream(
         mut self,
         to: &'a mut (dyn AsyncWrite + Send + Unpin),
-        options: ImportOptions,
+        options: RestoreOptions,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let root = self.entries.try_next().await?;
-            let Some(file) = root.as_ref().and_then(ImportEntry::file) else {
+            let Some(file) = root.as_ref().and_then(RestoreEntry::file) else {
                 return Err(Error::new(Code::Conflict, "it is not a regular file"));
             };
             let pacer = Pacer::new(options.window_bytes, options.bytes_per_second);
@@ -137,10 +137,10 @@ impl<'a> ImportTree<'a> {
     }
 }
 
-impl LocalImport<'_> {
+impl LocalRestore<'_> {
     fn write_entries<'s>(
         &'s self,
-        entries: BoxStream<'s, Result<ImportEntry>>,
+        entries: BoxStream<'s, Result<RestoreEntry>>,
     ) -> BoxFuture<'s, Result<()>> {
         let plan =
             move |batch| async move { self.run(move |writer| writer.plan(batch)).await? }.boxed();
@@ -198,8 +198,8 @@ impl LocalImport<'_> {
     /// Writes a file through a part file that a later run continues, unless the content is corrupt.
     async fn write_large(
         &self,
-        entry: &ImportEntry,
-        file: &ImportFile,
+        entry: &RestoreEntry,
+        file: &RestoreFile,
         name: &Entry,
     ) -> Result<NotKept> {
         let open = {
@@ -236,7 +236,7 @@ impl LocalImport<'_> {
         self.env.run_blocking(finish).await
     }
 
-    async fn write_part(&self, to: &Arc<PartFile>, index: u64, part: &ImportPart) -> Result<()> {
+    async fn write_part(&self, to: &Arc<PartFile>, index: u64, part: &RestorePart) -> Result<()> {
         let _memory = self.memory.acquire(part.bytes()).await;
         let is_present = to.is_resumed() && {
             let to = to.clone();
@@ -267,7 +267,7 @@ impl LocalImport<'_> {
 
 impl LocalWriter {
     /// Creates the directories of a batch, and divides its files into jobs.
-    fn plan(&self, batch: Vec<Result<ImportEntry>>) -> Result<Vec<Job>> {
+    fn plan(&self, batch: Vec<Result<RestoreEntry>>) -> Result<Vec<Job>> {
         let mut files = Vec::with_capacity(batch.len());
         for entry in batch {
             let Ok(entry) = entry.map_err(|error| self.fail(error)) else {
@@ -291,7 +291,7 @@ impl LocalWriter {
     }
 
     /// Returns the place of the next entry; `None` below a directory that has failed.
-    fn target_of(&self, entry: &ImportEntry) -> Option<LocalTarget> {
+    fn target_of(&self, entry: &RestoreEntry) -> Option<LocalTarget> {
         let depth = entry.path.depth();
         self.leave_dirs(depth);
         let Some(name) = entry.path.name() else {
@@ -307,7 +307,7 @@ impl LocalWriter {
         })
     }
 
-    fn enter_dir(&self, entry: &ImportEntry, name: &Entry) -> Result<()> {
+    fn enter_dir(&self, entry: &RestoreEntry, name: &Entry) -> Result<()> {
         let made = name.make_dir(entry.mode, self.options.archive)?;
         self.open_dirs.lock().push(Arc::new(TreeDir {
             dir: made.dir,
@@ -350,7 +350,7 @@ impl LocalWriter {
     }
 
     /// Returns what the existing copy of an entry lacks; `None` if the entry may be written.
-    fn keep_copy(&self, entry: &ImportEntry, name: &Entry) -> Result<Option<NotKept>> {
+    fn keep_copy(&self, entry: &RestoreEntry, name: &Entry) -> Result<Option<NotKept>> {
         if name.ensure_replaceable(false).is_ok() {
             return Ok(None);
         }
@@ -377,7 +377,7 @@ impl LocalWriter {
     }
 
     /// Places a small or special file. `None`: this process may not create such a file.
-    fn place(&self, entry: &ImportEntry, name: &Entry, bytes: &[u8]) -> Result<Option<NotKept>> {
+    fn place(&self, entry: &RestoreEntry, name: &Entry, bytes: &[u8]) -> Result<Option<NotKept>> {
         let attributes = self.attributes_of(entry);
         let overwrite = self.options.overwrite;
         let tag = self.part_tag(entry);
@@ -393,7 +393,7 @@ impl LocalWriter {
         part_file.finish(&attributes, overwrite).map(Some)
     }
 
-    fn open_part_file(&self, entry: &ImportEntry, name: &Entry) -> Result<PartFile> {
+    fn open_part_file(&self, entry: &RestoreEntry, name: &Entry) -> Result<PartFile> {
         // The id and the path determine the content, so there is only one version.
         let identity = ContentIdentity {
             cluster: ClusterId(self.id),
@@ -415,12 +415,12 @@ impl LocalWriter {
 
     /// Returns the tag of an entry's temporary name. It is the same in each run, so that the next
     /// run removes what a killed one has left.
-    fn part_tag(&self, entry: &ImportEntry) -> u64 {
+    fn part_tag(&self, entry: &RestoreEntry) -> u64 {
         let hash = ChunkHash::of(&[&self.id[..], entry.path.as_str().as_bytes()].concat());
         u64::from_le_bytes(*hash.0.first_chunk().expect("a hash has 32 bytes"))
     }
 
-    fn attributes_of(&self, entry: &ImportEntry) -> Attributes {
+    fn attributes_of(&self, entry: &RestoreEntry) -> Attributes {
         let attrs = entry.attrs();
         if !self.options.archive {
             let user = Uid(rustix::process::geteuid().as_raw());
@@ -433,7 +433,7 @@ impl LocalWriter {
     }
 
     /// Counts a file, and releases its directory. `None` is a special file that was left out.
-    fn record(&self, entry: &ImportEntry, target: LocalTarget, placed: Result<Option<NotKept>>) {
+    fn record(&self, entry: &RestoreEntry, target: LocalTarget, placed: Result<Option<NotKept>>) {
         match placed {
             Ok(Some(not_kept)) => {
                 let mut report = self.report.lock();

@@ -1,5 +1,5 @@
 //! Describes a tree whose content is stored outside the cluster, as in a backup. It can be written
-//! to a cluster (`sync/import/`) or to a local directory (`download/import.rs`).
+//! to a cluster (`sync/restore/`) or to a local directory (`download/restore.rs`).
 
 use crate::transfer::small_files::in_batches;
 use bytes::Bytes;
@@ -21,31 +21,31 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// An import reads no further entry while its files have this many parts, at 48 bytes each.
+/// A restore reads no further entry while its files have this many parts, at 48 bytes each.
 const HELD_PARTS_MAX: usize = 1 << 18;
 
-/// A tree to import.
-pub struct ImportTree<'a> {
+/// A tree to restore.
+pub struct RestoreTree<'a> {
     /// Identifies the content of the tree. A run with the same id continues unfinished files.
     pub id: [u8; 16],
     /// The root, and then everything below it, depth first. An error counts as one failed entry,
-    /// unless it is transient and so ends the import.
-    pub entries: BoxStream<'a, Result<ImportEntry>>,
+    /// unless it is transient and so ends the restore.
+    pub entries: BoxStream<'a, Result<RestoreEntry>>,
     /// Has the content of the files.
     pub store: Arc<dyn PartStore>,
     /// The names of its owners. In a cluster, entries go to the accounts with these names.
     pub accounts: Accounts,
 }
 
-/// Provides the parts of imported files.
+/// Provides the parts of restored files.
 pub trait PartStore: Send + Sync {
     /// Returns one result for each part: bytes that it has verified against its hash.
-    fn read_parts(&self, parts: Vec<ImportPart>) -> BoxFuture<'_, Vec<Result<Bytes>>>;
+    fn read_parts(&self, parts: Vec<RestorePart>) -> BoxFuture<'_, Vec<Result<Bytes>>>;
 }
 
-/// One entry of an [`ImportTree`].
+/// One entry of an [`RestoreTree`].
 #[derive(Clone, Debug)]
-pub struct ImportEntry {
+pub struct RestoreEntry {
     /// The path within the tree, whose root is `/`.
     pub path: DfsPath,
     /// The permission bits.
@@ -59,43 +59,43 @@ pub struct ImportEntry {
     /// The extended attributes.
     pub xattrs: Xattrs,
     /// What the entry is and holds.
-    pub content: ImportContent,
+    pub content: RestoreContent,
 }
 
-/// The type and the content of an [`ImportEntry`].
+/// The type and the content of an [`RestoreEntry`].
 #[derive(Clone, Debug)]
-pub enum ImportContent {
+pub enum RestoreContent {
     /// A directory, with the fields of the policy that it sets, its origin and its quota.
     Dir(Box<Policy>, DirOrigin, Quota),
     /// A regular file.
-    File(Arc<ImportFile>),
+    File(Arc<RestoreFile>),
     /// A symbolic link or a special file.
     Special(Special),
 }
 
 /// The content of a regular file.
 #[derive(Clone, Debug, Default)]
-pub struct ImportFile {
+pub struct RestoreFile {
     /// Bytes, including holes.
     pub size: u64,
     /// The S3 ETag that a copy in a cluster keeps.
     pub s3_checksum: Option<S3Checksum>,
     /// Ascending, without overlaps, and within `size`. The gaps are holes.
-    pub parts: Vec<ImportPart>,
+    pub parts: Vec<RestorePart>,
 }
 
 /// A run of 1 to `limits::CHUNK_BYTES_MAX` bytes of a file.
 #[derive(Clone, Debug)]
-pub struct ImportPart {
+pub struct RestorePart {
     /// Its position in the file.
     pub span: Range<u64>,
     /// The BLAKE3 hash of its bytes.
     pub hash: ChunkHash,
 }
 
-/// Options for imports.
+/// Options for restores.
 #[derive(Clone, Copy, Debug)]
-pub struct ImportOptions {
+pub struct RestoreOptions {
     /// Also keeps owners, set-id bits, extended attributes, special files and, in a cluster,
     /// policies, quotas and origins. Also applies attributes to directories that exist already.
     pub archive: bool,
@@ -109,7 +109,7 @@ pub struct ImportOptions {
     pub jobs: usize,
 }
 
-impl ImportEntry {
+impl RestoreEntry {
     /// Returns its path in a copy of the tree at `root`.
     pub(crate) fn path_below(&self, root: &DfsPath) -> Result<DfsPath> {
         self.path
@@ -119,23 +119,23 @@ impl ImportEntry {
 
     pub(crate) fn kind(&self) -> Kind {
         match &self.content {
-            ImportContent::Dir(..) => Kind::Dir,
-            ImportContent::File(_) => Kind::File,
-            ImportContent::Special(special) => special.kind(),
+            RestoreContent::Dir(..) => Kind::Dir,
+            RestoreContent::File(_) => Kind::File,
+            RestoreContent::Special(special) => special.kind(),
         }
     }
 
-    pub(crate) fn file(&self) -> Option<&Arc<ImportFile>> {
+    pub(crate) fn file(&self) -> Option<&Arc<RestoreFile>> {
         match &self.content {
-            ImportContent::File(file) => Some(file),
-            ImportContent::Dir(..) | ImportContent::Special(_) => None,
+            RestoreContent::File(file) => Some(file),
+            RestoreContent::Dir(..) | RestoreContent::Special(_) => None,
         }
     }
 
     pub(crate) fn special(&self) -> Option<&Special> {
         match &self.content {
-            ImportContent::Special(special) => Some(special),
-            ImportContent::Dir(..) | ImportContent::File(_) => None,
+            RestoreContent::Special(special) => Some(special),
+            RestoreContent::Dir(..) | RestoreContent::File(_) => None,
         }
     }
 
@@ -145,7 +145,7 @@ impl ImportEntry {
     }
 
     /// Returns the file if it must be written part by part: it has holes or more than `bytes_max`.
-    pub(crate) fn large_file(&self, bytes_max: u64) -> Option<&Arc<ImportFile>> {
+    pub(crate) fn large_file(&self, bytes_max: u64) -> Option<&Arc<RestoreFile>> {
         self.file()
             .filter(|file| file.size > bytes_max || file.has_holes())
     }
@@ -170,10 +170,10 @@ impl ImportEntry {
     }
 }
 
-impl ImportFile {
+impl RestoreFile {
     /// Returns the number of bytes that are not in holes.
     pub(crate) fn stored_bytes(&self) -> u64 {
-        self.parts.iter().map(ImportPart::bytes).sum()
+        self.parts.iter().map(RestorePart::bytes).sum()
     }
 
     pub(crate) fn has_holes(&self) -> bool {
@@ -211,7 +211,7 @@ impl ImportFile {
     }
 }
 
-impl ImportPart {
+impl RestorePart {
     /// Returns its length.
     pub fn bytes(&self) -> u64 {
         self.span.end - self.span.start
@@ -264,9 +264,9 @@ fn has_zeros(file: &File, mut range: Range<u64>) -> bool {
 /// Reads the entire content of each of these entries with one call. They must have no holes.
 pub(crate) async fn read_contents(
     store: &dyn PartStore,
-    entries: Vec<&ImportEntry>,
+    entries: Vec<&RestoreEntry>,
 ) -> Vec<Result<Bytes>> {
-    fn parts_of(entry: &ImportEntry) -> &[ImportPart] {
+    fn parts_of(entry: &RestoreEntry) -> &[RestorePart] {
         entry.file().map_or(&[], |file| &file.parts)
     }
     let mut all_parts = Vec::new();
@@ -292,10 +292,10 @@ pub(crate) async fn read_contents(
 
 /// Divides files into jobs: batches of small ones, and each large one alone. `T` is their target.
 pub(crate) fn in_jobs<T>(
-    files: Vec<(ImportEntry, T)>,
+    files: Vec<(RestoreEntry, T)>,
     small_bytes_max: u64,
-) -> Vec<Vec<(ImportEntry, T)>> {
-    let is_large = |(entry, _): &(ImportEntry, T)| entry.large_file(small_bytes_max).is_some();
+) -> Vec<Vec<(RestoreEntry, T)>> {
+    let is_large = |(entry, _): &(RestoreEntry, T)| entry.large_file(small_bytes_max).is_some();
     let (large, small): (Vec<_>, Vec<_>) = files.into_iter().partition(is_large);
     let mut jobs = in_batches(small, |(entry, _)| entry.size());
     jobs.extend(large.into_iter().map(|file| vec![file]));
@@ -308,10 +308,10 @@ pub(crate) fn in_jobs<T>(
 /// It holds fewer than twice [`HELD_PARTS_MAX`] parts, plus those of one file. A small hostile
 /// repository can describe any number of files with millions of parts each.
 pub(crate) fn run_jobs<'a, J: Send + 'a>(
-    entries: BoxStream<'a, Result<ImportEntry>>,
+    entries: BoxStream<'a, Result<RestoreEntry>>,
     batch_len: usize,
     jobs: usize,
-    plan: impl Fn(Vec<Result<ImportEntry>>) -> BoxFuture<'a, Result<Vec<J>>> + Copy + Send + 'a,
+    plan: impl Fn(Vec<Result<RestoreEntry>>) -> BoxFuture<'a, Result<Vec<J>>> + Copy + Send + 'a,
     write: impl Fn(J) -> BoxFuture<'a, Result<()>> + Send + 'a,
 ) -> BoxFuture<'a, Result<()>> {
     let budget = Arc::new(Semaphore::new(HELD_PARTS_MAX));
@@ -325,7 +325,7 @@ pub(crate) fn run_jobs<'a, J: Send + 'a>(
                 && parts < HELD_PARTS_MAX
                 && let Some(entry) = entries.next().await
             {
-                let file = entry.as_ref().ok().and_then(ImportEntry::file);
+                let file = entry.as_ref().ok().and_then(RestoreEntry::file);
                 parts += file.map_or(0, |file| file.parts.len());
                 batch.push(entry);
             }
@@ -364,29 +364,29 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn files_with_many_parts_are_held_one_at_a_time() {
         for (parts, expected) in [(1, 20), (HELD_PARTS_MAX, 1)] {
-            let part = ImportPart {
+            let part = RestorePart {
                 span: 0..1,
                 hash: ChunkHash::of(b"x"),
             };
-            let file = Arc::new(ImportFile {
+            let file = Arc::new(RestoreFile {
                 parts: vec![part; parts],
-                ..ImportFile::default()
+                ..RestoreFile::default()
             });
             let mut held = Vec::new();
             let entries = stream::iter(0..20).map(|_| {
                 held.push(Arc::strong_count(&file));
-                Ok(ImportEntry {
+                Ok(RestoreEntry {
                     path: DfsPath::root(),
                     mode: 0,
                     owner: (Uid(0), Gid(0)),
                     mtime: Timestamp::default(),
                     atime: None,
                     xattrs: Xattrs::default(),
-                    content: ImportContent::File(file.clone()),
+                    content: RestoreContent::File(file.clone()),
                 })
             });
-            let plan = |batch: Vec<Result<ImportEntry>>| async move { Ok(batch) }.boxed();
-            let write = |job: Result<ImportEntry>| {
+            let plan = |batch: Vec<Result<RestoreEntry>>| async move { Ok(batch) }.boxed();
+            let write = |job: Result<RestoreEntry>| {
                 tokio::time::sleep(Duration::from_secs(1))
                     .map(move |()| job.map(drop))
                     .boxed()

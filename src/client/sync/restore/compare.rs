@@ -1,11 +1,11 @@
-//! Decides whether a file of the cluster is a copy of an imported one. The hash of a file with several
+//! Decides whether a file of the cluster is a copy of a restored one. The hash of a file with several
 //! chunks is only its writer's claim, and a restore must also undo the work of a hostile writer. So this
 //! compares the hashes of chunks, and reads what was cut differently.
 
 use crate::api::error::is_transient;
 use crate::client::Client;
 use crate::download::reader::Reader;
-use crate::transfer::import::{ImportContent, ImportEntry, ImportFile, ImportPart};
+use crate::transfer::restore::{RestoreContent, RestoreEntry, RestoreFile, RestorePart};
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, Content, DfsPath, Extent, FileInfo, Kind, ReadLevel};
 use dfs_proto::{EntryInfo, LocatedExtent};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 pub(super) fn is_copy<'a>(
     client: &'a Client,
     existing: Option<&'a EntryInfo>,
-    entry: &'a ImportEntry,
+    entry: &'a RestoreEntry,
 ) -> BoxFuture<'a, Result<bool>> {
     Box::pin(async move {
         let file = match existing {
@@ -29,8 +29,8 @@ pub(super) fn is_copy<'a>(
             _ => return Ok(false),
         };
         match (&entry.content, &file.content) {
-            (ImportContent::Special(wanted), Content::Special(found)) => Ok(wanted == found),
-            (ImportContent::File(wanted), _)
+            (RestoreContent::Special(wanted), Content::Special(found)) => Ok(wanted == found),
+            (RestoreContent::File(wanted), _)
                 if file.kind() == Kind::File && file.size == wanted.size =>
             {
                 if let Some((wanted, found)) = wanted.hash().zip(file.hash())
@@ -53,7 +53,7 @@ async fn has_content(
     client: &Client,
     path: &DfsPath,
     file: &FileInfo,
-    wanted: &ImportFile,
+    wanted: &RestoreFile,
 ) -> Result<bool> {
     let version = client
         .files()
@@ -76,7 +76,7 @@ async fn has_content(
     Ok(true)
 }
 
-async fn has_part(reader: &Arc<Reader>, part: &ImportPart) -> Result<bool> {
+async fn has_part(reader: &Arc<Reader>, part: &RestorePart) -> Result<bool> {
     let found = reader.version.extent_at(part.span.start).await?;
     if let Extent::Chunk(range) = found.stored()
         && range.is_entire()
