@@ -15,6 +15,7 @@
 //! - [`quotas`]: the quota table, and the tasks that update it.
 //! - [`versioning`]: the rows of delete markers, and the totals over them.
 //! - `links`: how the names of one file refer to each other.
+//! - `results`: the encoding of a cached reply.
 //! - `version`: the supported state machine versions.
 //! - `reject`: rejections, and errors for corrupt records.
 
@@ -31,6 +32,7 @@ pub mod quotas;
 pub mod ranges;
 pub mod records;
 pub(crate) mod reject;
+mod results;
 pub mod snapshot_home;
 pub mod snapshots;
 pub mod steps;

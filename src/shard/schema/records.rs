@@ -398,6 +398,7 @@ pub struct SessionSlotRow {
     /// When the request was applied. Its minute is the key in the age index.
     pub last_used: ShardTime,
     /// One result per operation of the request, in order.
+    #[serde(with = "crate::schema::results")]
     pub results: Vec<OpResult>,
     /// The session's owner. No other user may use its slots or read their results.
     pub user: Uid,

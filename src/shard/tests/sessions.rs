@@ -67,7 +67,7 @@ fn cached_reply_with_many_rejections_is_small() {
     let request = shard.request(removals.collect());
     shard.send(request);
     let key = &shard.keys(keys::SESSION_SLOTS)[0];
-    assert!(shard.keyspace.0[key].len() < 512 * 7);
+    assert!(shard.keyspace.0[key].len() < 512 * 5);
 }
 
 #[test]
