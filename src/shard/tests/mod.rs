@@ -7,7 +7,6 @@ mod content_support;
 mod corruption;
 mod files;
 mod golden;
-mod golden_history;
 mod lease_support;
 mod leases;
 mod listings;

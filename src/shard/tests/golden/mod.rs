@@ -3,6 +3,7 @@
 //!
 //! Adjacent fields get different values, so that swapping them changes the bytes.
 
+mod changelog;
 mod chunk_writes;
 mod commands;
 mod delegations;
