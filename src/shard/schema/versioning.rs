@@ -29,6 +29,15 @@ pub(crate) fn is_deletion_key(key: &[u8]) -> bool {
     key.starts_with(&[keys::DELETED]) && !is_marker_key(key)
 }
 
+/// Why locked versions may be dropped.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Bypass {
+    /// The caller has asked to bypass governance mode.
+    Governance,
+    /// They are hidden copies of versions that another shard has.
+    Copies,
+}
+
 /// Returns whether a version is locked at a shard time, whatever the wall clock shows. That clock can
 /// go back, so only this can tell afterwards that a version should not have been removed.
 pub(crate) fn is_locked_at(file: &FileInfo, time: ShardTime) -> bool {

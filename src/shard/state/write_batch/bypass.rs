@@ -3,18 +3,9 @@
 //! Each operation checks Object Lock itself, and maintenance relies on that. This second check is where
 //! all versions are dropped. It reads no record, so all builds charge the same work.
 
-use crate::schema::versioning::is_locked_at;
+use crate::schema::versioning::{Bypass, is_locked_at};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::types::{FileInfo, RetentionMode};
-
-/// Why locked versions may be dropped.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Bypass {
-    /// The caller has asked to bypass governance mode.
-    Governance,
-    /// They are hidden copies of versions that another shard has.
-    Copies,
-}
 
 impl WriteBatch<'_> {
     /// Runs `run`, which may drop the locked versions that `bypass` covers.

@@ -15,7 +15,7 @@
 //! collects recalls. `bypass` tells which locked versions may be dropped.
 
 pub(crate) mod budget;
-pub(crate) mod bypass;
+mod bypass;
 mod cached;
 pub(crate) mod delegation_log;
 mod dirs;
@@ -38,6 +38,7 @@ use crate::schema::quotas::{QuotaRow, row_key};
 use crate::schema::ranges::Layout;
 use crate::schema::records::{Header, decode, encode};
 use crate::schema::reject::{OpError, StepResult, corrupt_record};
+use crate::schema::versioning::Bypass;
 use crate::state::write_batch::reattachment_log::ReattachmentLog;
 use bytes::Bytes;
 use cached::{DirCache, DirUndo};
@@ -75,7 +76,7 @@ pub struct WriteBatch<'v> {
     intent_dirs: Option<Arc<BTreeSet<Inode>>>,
     meter: Meter,
     /// Which locked versions may be dropped now; `None`: none.
-    bypass: Option<bypass::Bypass>,
+    bypass: Option<Bypass>,
     /// Names that the current request has read to check path limits.
     names_measured: usize,
     /// The shard's path has changed.
