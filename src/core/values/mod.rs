@@ -46,7 +46,7 @@ pub use ids::{
     UploadId, WallTime,
 };
 pub use levels::{Ack, ReadLevel, ShardIndex};
-pub use policy::{Chunking, Compression, OverwriteRule, Policy, Settings};
+pub use policy::{Compression, OverwriteRule, Policy, Settings};
 pub use quota::{Quota, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, QuotaUnit, Usage};
 pub use redundancy::Redundancy;
 pub use time::Timestamp;

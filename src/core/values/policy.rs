@@ -2,14 +2,12 @@
 //! nearest ancestor that sets it. The policy of `/` holds the cluster's defaults.
 
 use crate::limits;
-use crate::values::extensions::Extensions;
 use crate::values::redundancy::Redundancy;
 use crate::values::versioning::{DefaultRetention, Versioning};
 use serde::{Deserialize, Serialize};
 
 /// The fields that one directory sets; `None` inherits. See [`Settings`] for their meanings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "StoredPolicy", into = "StoredPolicy")]
 pub struct Policy {
     pub keep_versions: Option<u32>,
     pub keep_for_ms: Option<u64>,
@@ -21,8 +19,6 @@ pub struct Policy {
     pub overwrite: Option<OverwriteRule>,
     /// Only an administrator may change it.
     pub redundancy: Option<Redundancy>,
-    /// This build stores it, but rejects a request that sets it.
-    pub chunking: Option<Chunking>,
     pub compression: Option<Compression>,
     /// It is never unset, and is inherited by [its own rule](Versioning::inherited).
     pub versioning: Option<Versioning>,
@@ -41,13 +37,12 @@ impl Policy {
             upload_ttl_ms: self.upload_ttl_ms.or(parent.upload_ttl_ms),
             overwrite: self.overwrite.or(parent.overwrite),
             redundancy: self.redundancy.or(parent.redundancy),
-            chunking: self.chunking.or(parent.chunking),
             compression: self.compression.or(parent.compression),
             versioning: Versioning::inherited(self.versioning, parent.versioning),
         }
     }
 
-    /// Returns whether every field that is set is in range and supported by this build.
+    /// Returns whether every field that is set is in range.
     pub fn is_valid(&self) -> bool {
         let settings = self.settings();
         settings.keep_versions.max(settings.versions_max) <= limits::VERSIONS_MAX
@@ -55,7 +50,6 @@ impl Policy {
             && settings.inline_bytes <= limits::INLINE_BYTES_MAX
             && settings.upload_ttl_ms > 0
             && settings.redundancy.is_valid()
-            && self.chunking.is_none()
             && settings
                 .default_retention()
                 .is_none_or(DefaultRetention::is_valid)
@@ -140,92 +134,10 @@ pub enum OverwriteRule {
     Conditional,
 }
 
-/// Where clients cut new content into chunks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Chunking {
-    Fixed,
-    ContentDefined,
-}
-
 /// How nodes compress new chunks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Compression {
     #[default]
     Off,
     Zstd,
-}
-
-/// The encoding of a [`Policy`].
-#[derive(Serialize, Deserialize)]
-struct StoredPolicy {
-    keep_versions: Option<u32>,
-    keep_for_ms: Option<u64>,
-    versions_max: Option<u32>,
-    trash_ms: Option<u64>,
-    chunk_bytes: Option<u64>,
-    inline_bytes: Option<u64>,
-    upload_ttl_ms: Option<u64>,
-    overwrite: Option<OverwriteRule>,
-    redundancy: Option<Redundancy>,
-    chunking: Option<Chunking>,
-    tail: Tail,
-}
-
-/// The last fields of a policy. Before 0.29 it ended in an `Option<Compression>`, which is encoded
-/// like the first two variants.
-#[derive(Serialize, Deserialize)]
-enum Tail {
-    None,
-    Compression(Compression),
-    Extended(Option<Compression>, Extensions),
-}
-
-impl From<Policy> for StoredPolicy {
-    fn from(policy: Policy) -> StoredPolicy {
-        let tail = match policy.versioning {
-            None => policy.compression.map_or(Tail::None, Tail::Compression),
-            Some(versioning) => {
-                let mut extensions = Extensions::default();
-                extensions.set(&versioning);
-                Tail::Extended(policy.compression, extensions)
-            }
-        };
-        StoredPolicy {
-            keep_versions: policy.keep_versions,
-            keep_for_ms: policy.keep_for_ms,
-            versions_max: policy.versions_max,
-            trash_ms: policy.trash_ms,
-            chunk_bytes: policy.chunk_bytes,
-            inline_bytes: policy.inline_bytes,
-            upload_ttl_ms: policy.upload_ttl_ms,
-            overwrite: policy.overwrite,
-            redundancy: policy.redundancy,
-            chunking: policy.chunking,
-            tail,
-        }
-    }
-}
-
-impl From<StoredPolicy> for Policy {
-    fn from(stored: StoredPolicy) -> Policy {
-        let (compression, versioning) = match stored.tail {
-            Tail::None => (None, None),
-            Tail::Compression(compression) => (Some(compression), None),
-            Tail::Extended(compression, extensions) => (compression, extensions.get()),
-        };
-        Policy {
-            keep_versions: stored.keep_versions,
-            keep_for_ms: stored.keep_for_ms,
-            versions_max: stored.versions_max,
-            trash_ms: stored.trash_ms,
-            chunk_bytes: stored.chunk_bytes,
-            inline_bytes: stored.inline_bytes,
-            upload_ttl_ms: stored.upload_ttl_ms,
-            overwrite: stored.overwrite,
-            redundancy: stored.redundancy,
-            chunking: stored.chunking,
-            compression,
-            versioning,
-        }
-    }
 }

@@ -20,10 +20,6 @@ pub enum Versioning {
     Locked(Option<DefaultRetention>),
 }
 
-impl Extension for Versioning {
-    const TAG: u16 = 200;
-}
-
 impl Versioning {
     /// Returns the state in a directory, from its own setting and the state in its parent. The
     /// parent's applies unless the directory's is at least as strict; a default retention must be so

@@ -3,10 +3,10 @@
 use super::{golden, golden_variants};
 use bytes::Bytes;
 use dfs_core::types::{
-    AccessTime, Attrs, BlobId, ChangedRanges, ChunkHash, ChunkId, ChunkRange, Chunking,
-    ClusterIncarnation, Compression, Content, Device, DirOrigin, ETag, Extensions, Extent, FileId,
-    FileInfo, FileVersion, Gid, Kind, MultipartUpload, Name, OverwriteRule, PageId, PageRef, Pages,
-    Policy, Redundancy, RewriteInfo, S3Checksum, Special, Timestamp, Uid, UploadId, Xattrs,
+    AccessTime, Attrs, BlobId, ChangedRanges, ChunkHash, ChunkId, ChunkRange, ClusterIncarnation,
+    Compression, Content, Device, DirOrigin, ETag, Extensions, Extent, FileId, FileInfo,
+    FileVersion, Gid, Kind, MultipartUpload, Name, OverwriteRule, PageId, PageRef, Pages, Policy,
+    Redundancy, RewriteInfo, S3Checksum, Special, Timestamp, Uid, UploadId, Xattrs,
 };
 use dfs_proto::AllowLowerTolerance;
 
@@ -41,7 +41,6 @@ pub const POLICY: Policy = Policy {
     upload_ttl_ms: Some(7),
     overwrite: Some(OverwriteRule::Conditional),
     redundancy: Some(CHUNK.redundancy),
-    chunking: Some(Chunking::Fixed),
     compression: Some(Compression::Zstd),
 };
 
@@ -163,7 +162,6 @@ fn policy_encoding_is_stable() {
         "overwrite-rules",
         vec![OverwriteRule::Supersede, OverwriteRule::Conditional],
     );
-    golden_variants("chunkings", vec![Chunking::Fixed, Chunking::ContentDefined]);
     golden_variants("compressions", vec![Compression::Off, Compression::Zstd]);
 }
 
