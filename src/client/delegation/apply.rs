@@ -99,10 +99,7 @@ pub(super) fn apply(
         }
         (
             Op::Rename {
-                from,
-                to,
-                replace,
-                posix: None,
+                from, to, replace, ..
             },
             Effect::ChangedAt(time),
         ) if *replace != Replacement::Exchange => {
