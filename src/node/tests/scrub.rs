@@ -120,7 +120,7 @@ fn requests_during_a_requested_scrub_get_one_more_complete_run() {
     run(async {
         let (process, _) = start_with_five_chunks().await;
         let repair = &process.node.repair;
-        process.handles.disk.hang("/node/chunks");
+        process.handles.disk.hang("/node/packs");
         let mut scrubbing = scrubber(&process);
         for _ in 0..3 {
             repair.request_scrub().await;

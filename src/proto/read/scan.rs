@@ -170,7 +170,7 @@ mod tests {
             limit: 9,
             ..request("p", "/", "pq")
         };
-        let bytes = b"\x02\x02/b\x01p\x01/\x03pq\x00\x09\x00";
+        let bytes = b"\x02\x02/b\x01p\x01/\x03pq\x00\x09";
         assert_eq!(encode(&request), bytes);
         let key = "p/".into();
         let entry = ScanEntry::CommonPrefix;

@@ -401,7 +401,8 @@ async fn an_aborted_upload_leaves_no_chunks() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_deletion_releases_no_other_delete_lock() {
     let fixture = Fixture::new(4).await;
-    let large = Bytes::from(vec![1; 1 << 20]);
+    // Too large for a pack.
+    let large = Bytes::from(vec![1; 2 << 20]);
     let small = bytes_of(3);
     for bytes in [&large, &small] {
         fixture.put_chunk(bytes).await;

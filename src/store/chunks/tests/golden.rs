@@ -133,8 +133,8 @@ async fn index_rows_match_golden_bytes() {
     fixture.put(&small).await.unwrap();
     fixture.put(&large).await.unwrap();
     store.flush_index().await.unwrap();
-    assert_eq!(chunk_row(&small, &[]), [0, 1, 192, 1, 70]);
-    assert_eq!(chunk_row(&large, &[]), [1, 128, 16]);
+    assert_eq!(chunk_row(&small, &[]), [0, 1, 192, 1, 70, 70, 0]);
+    assert_eq!(chunk_row(&large, &[]), [1, 128, 16, 128, 16, 0]);
     assert_eq!(row(b"s"), None);
     assert_eq!(row(b"t").unwrap(), [2, 198, 16]);
     for chunk in [&small, &large] {
@@ -144,8 +144,8 @@ async fn index_rows_match_golden_bytes() {
             .unwrap();
     }
     store.flush_index().await.unwrap();
-    assert_eq!(chunk_row(&small, &[1, 1, 0]), [2, 1, 128, 3, 70, 70, 1]);
-    assert_eq!(chunk_row(&large, &[1, 1, 0]), [3, 128, 16, 128, 16, 1]);
+    assert_eq!(chunk_row(&small, &[1, 1, 0]), [0, 1, 128, 3, 70, 70, 1]);
+    assert_eq!(chunk_row(&large, &[1, 1, 0]), [1, 128, 16, 128, 16, 1]);
     assert_eq!(
         row(b"s").unwrap(),
         [2, 0, 0, 2, 198, 16, 0, 1, 1, 2, 198, 16, 0]
