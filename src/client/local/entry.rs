@@ -174,7 +174,7 @@ impl Entry {
     }
 
     /// Returns `None` if the name is free.
-    pub(super) fn stat(&self) -> Result<Option<Stat>> {
+    pub(crate) fn stat(&self) -> Result<Option<Stat>> {
         match fs::statat(&self.dir.file, &self.name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => Ok(Some(stat)),
             Err(Errno::NOENT) => Ok(None),

@@ -58,11 +58,15 @@ fn copies_and_conflicts_are_those_of_the_restore() {
             );
             ran.fails(10);
         };
-        check("-n", "copy   gone\n", "1 copied, 2 unchanged, 3 conflicts");
+        check(
+            "-n",
+            "copy   gone\nupdate sub/same\n",
+            "1 copied, 1 unchanged, 1 updated, 3 conflicts",
+        );
         check(
             "-n --overwrite",
-            "copy   changed\ncopy   gone\n",
-            "2 copied, 2 unchanged, 2 conflicts",
+            "copy   changed\ncopy   gone\nupdate sub/same\n",
+            "2 copied, 1 unchanged, 1 updated, 2 conflicts",
         );
         let differences = dfs(&node, "--json sync -n --checksum --delete out dfs:/out").json();
         for count in ["copied", "updated", "deleted"] {
@@ -78,6 +82,28 @@ fn copies_and_conflicts_are_those_of_the_restore() {
             format!("{target}: 0 copied, 3 unchanged, 3 conflicts (dry run)\n")
         );
     }
+}
+
+#[test]
+fn other_modes_owners_policies_and_quotas_are_updates() {
+    let node = node_with_backup();
+    for line in [
+        "policy set /tree/dir --keep-versions 3",
+        "quota set /tree/sub --entries 9",
+        "backup create /tree repo",
+        "user create ann",
+        "chmod 500 /tree",
+        "policy set /tree/dir --keep-versions 4",
+        "chown ann /tree/file",
+        "quota set /tree/sub --entries 8",
+    ] {
+        dfs(&node, line).ok();
+    }
+    let restore = "--json backup restore repo latest dfs:/tree";
+    let updates = || dfs(&node, &format!("{restore} -a -n")).json()["updated"].clone();
+    assert_eq!(updates(), 4);
+    dfs(&node, &format!("{restore} -a")).ok();
+    assert_eq!(updates(), 0);
 }
 
 #[test]

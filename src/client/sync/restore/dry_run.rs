@@ -1,20 +1,21 @@
 //! Reports what a restore would do, in the terms of a sync. It only reads: the listings of the source,
-//! and the files of the target that may be copies. It compares no attributes but the modification time.
+//! and the files of the target that may be copies. It compares no extended attributes.
 
 use crate::api::error::is_transient;
 use crate::client::Client;
 use crate::local::{Dir, Entry, ExpectedFile};
 use crate::sync::report::{SyncChange, SyncProgress, SyncReport};
 use crate::sync::restore::compare::is_copy;
+use crate::transfer::owners::OwnerMap;
 use crate::transfer::report::NotKept;
 use crate::transfer::restore::{
-    RestoreEntry, RestoreOptions, RestoreTree, differs_error, run_jobs,
+    RestoreContent, RestoreEntry, RestoreOptions, RestoreTree, differs_error, run_jobs,
 };
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, Kind, ReadLevel};
+use dfs_core::types::{DfsPath, Gid, Kind, ReadLevel, SET_ID_BITS, Uid};
 use dfs_env::Env;
-use dfs_proto::EntryInfo;
+use dfs_proto::{DirInfo, EntryInfo};
 use futures::future::{self, BoxFuture};
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
@@ -35,7 +36,7 @@ struct DryRun<'a> {
 
 struct LocalTarget {
     root: PathBuf,
-    overwrite: bool,
+    options: RestoreOptions,
     /// The directories that exist, from the root down towards the last entry.
     open_dirs: Vec<Arc<Dir>>,
 }
@@ -57,7 +58,7 @@ impl<'a> RestoreTree<'a> {
             let run = DryRun::new(options, progress);
             let target = Arc::new(Mutex::new(LocalTarget {
                 root: to.to_owned(),
-                overwrite: options.overwrite,
+                options,
                 open_dirs: Vec::new(),
             }));
             while let Some(entry) = entries.next().await {
@@ -88,7 +89,9 @@ impl<'a> RestoreTree<'a> {
     ) -> BoxFuture<'a, Result<SyncReport>> {
         Box::pin(async move {
             let run = DryRun::new(options, progress);
-            run.compare_tree(client, to, self).await?;
+            let accounts = client.fs().all_account_names().await?;
+            let owners = OwnerMap::new(&self.accounts, &accounts.into());
+            run.compare_tree(client, &owners, to, self).await?;
             Ok(run.report.into_inner())
         })
     }
@@ -108,17 +111,19 @@ impl<'a> DryRun<'a> {
     fn compare_tree<'s>(
         &'s self,
         client: &'s Client,
+        owners: &'s OwnerMap,
         to: &'s DfsPath,
         tree: RestoreTree<'s>,
     ) -> BoxFuture<'s, Result<()>> {
         let as_job = |batch| future::ok(vec![batch]).boxed();
-        let compare = move |batch| self.compare_batch(client, to, batch).boxed();
+        let compare = move |batch| self.compare_batch(client, owners, to, batch).boxed();
         run_jobs(tree.entries, BATCH_ITEMS_MAX, 1, as_job, compare)
     }
 
     async fn compare_batch(
         &self,
         client: &Client,
+        owners: &OwnerMap,
         to: &DfsPath,
         batch: Vec<Result<RestoreEntry>>,
     ) -> Result<()> {
@@ -140,6 +145,7 @@ impl<'a> DryRun<'a> {
         for ((entry, path), stat) in entries.into_iter().zip(paths).zip(stats) {
             let placed = RestoreEntry {
                 path,
+                owner: owners.translate(entry.owner.0, entry.owner.1),
                 ..entry.clone()
             };
             let planned = match stat {
@@ -158,14 +164,38 @@ impl<'a> DryRun<'a> {
         entry: &RestoreEntry,
         existing: &EntryInfo,
     ) -> Planned {
+        let update = || {
+            self.updates(client, entry, existing)
+                .then_some(SyncChange::Update)
+        };
         match (entry.kind(), existing.kind()) {
-            (Kind::Dir, Kind::Dir) => Ok(None),
+            (Kind::Dir, Kind::Dir) => Ok(update()),
             (Kind::Dir, kind) => Err(Reason::NotDir { kind }.at(&entry.path)),
             (_, Kind::Dir) => Err(Reason::IsDir.at(&entry.path)),
-            _ if is_copy(client, Some(existing), entry).await? => Ok(None),
+            _ if is_copy(client, Some(existing), entry).await? => Ok(update()),
             _ if self.options.overwrite => Ok(Some(SyncChange::Copy)),
             _ => Err(differs_error().at(&entry.path)),
         }
+    }
+
+    /// Returns whether an entry of the cluster that is kept would get other attributes.
+    fn updates(&self, client: &Client, entry: &RestoreEntry, existing: &EntryInfo) -> bool {
+        let archive = self.options.archive;
+        let is_admin = client.rpc.with_hello(|hello| hello.admin);
+        let attrs = match existing {
+            EntryInfo::Dir(dir) if archive && changes_settings(entry, dir, is_admin) => {
+                return true;
+            }
+            EntryInfo::Dir(dir) if archive => &dir.attrs,
+            EntryInfo::File(file) if archive || self.options.overwrite => &file.attrs,
+            _ => return false,
+        };
+        changes_access(
+            entry,
+            attrs.mode,
+            (attrs.uid, attrs.gid),
+            archive && is_admin,
+        )
     }
 
     fn record(&self, entry: &RestoreEntry, planned: Planned) -> Result<()> {
@@ -222,7 +252,7 @@ impl LocalTarget {
         };
         if entry.kind() == Kind::Dir {
             self.open_dirs.push(name.open_dir()?);
-            return Ok(None);
+            return Ok(self.update(entry, &name)?.filter(|_| self.options.archive));
         }
         let expected = ExpectedFile {
             size: entry.size(),
@@ -231,13 +261,23 @@ impl LocalTarget {
             special: entry.special(),
         };
         if name.is_copy(&expected)? {
-            return Ok(None);
+            return self.update(entry, &name);
         }
         name.ensure_replaceable(true)?;
-        if !self.overwrite {
+        if !self.options.overwrite {
             return Err(differs_error().at(name.path().display()));
         }
         Ok(Some(SyncChange::Copy))
+    }
+
+    /// Compares the attributes of an entry that is kept.
+    fn update(&self, entry: &RestoreEntry, name: &Entry) -> Planned {
+        let sets_owner = self.options.archive && rustix::process::geteuid().is_root();
+        let differs = name.stat()?.is_some_and(|stat| {
+            let owner = (Uid(stat.st_uid), Gid(stat.st_gid));
+            changes_access(entry, stat.st_mode as u16 & 0o7777, owner, sets_owner)
+        });
+        Ok(differs.then_some(SyncChange::Update))
     }
 
     /// Returns the place of the next entry; `None` if its directory does not exist.
@@ -252,6 +292,22 @@ impl LocalTarget {
         let parent = self.open_dirs.get(path.depth() - 1);
         Ok(parent.map(|parent| parent.entry(&name)))
     }
+}
+
+/// Returns whether a copy with this mode and owner would get others. Set-id bits go with the owner.
+fn changes_access(entry: &RestoreEntry, mode: u16, owner: (Uid, Gid), sets_owner: bool) -> bool {
+    let ignored = if sets_owner { 0 } else { SET_ID_BITS };
+    let changes_mode = entry.kind() != Kind::Symlink && (mode ^ entry.mode) & !ignored != 0;
+    changes_mode || (sets_owner && owner != entry.owner)
+}
+
+/// Returns whether a directory would get another policy or quota.
+fn changes_settings(entry: &RestoreEntry, dir: &DirInfo, sets_quota: bool) -> bool {
+    let RestoreContent::Dir(policy, _, quota) = &entry.content else {
+        return false;
+    };
+    let present = dir.own_policy();
+    policy.or(&present) != present || (sets_quota && quota.is_set() && *quota != dir.quota())
 }
 
 fn creation(entry: &RestoreEntry) -> SyncChange {
