@@ -61,6 +61,7 @@ pub const SYNONYMS: &[(&[&str], &str)] = &[
     (&["tokens", "token list"], "token ls"),
     (&["ring ls", "ring list", "ring status"], "ring get"),
     (&["config ls", "config list"], "config get"),
+    (&["chown -r"], "chown -R"),
     (&["version"], "--version"),
 ];
 

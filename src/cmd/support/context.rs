@@ -72,6 +72,9 @@ impl Context {
     /// # Errors
     /// `usage` for invalid settings or flags.
     pub fn new(globals: Globals, env: Env) -> Result<Context> {
+        if let (None, Some(file)) = (&globals.config, env_var("DFS_CONFIG")) {
+            dfs_client::location::local_path(file.as_ref())?;
+        }
         let mut config = Config::load(globals.config.as_deref(), &env_var)?;
         globals.apply(&mut config)?;
         ensure_local_paths(&config)?;
