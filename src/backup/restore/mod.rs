@@ -1,4 +1,4 @@
-//! Restores a file or directory of a backup. `walk` reads it as an [`RestoreTree`], which the client
+//! Restores a file or directory of a backup. `walk` reads it as a [`RestoreTree`], which the client
 //! library writes to a local path, a stream or a cluster. A restore takes no lock.
 
 #[cfg(test)]

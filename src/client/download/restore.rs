@@ -1,4 +1,4 @@
-//! Writes an [`RestoreTree`] to a local directory, or one of its files to a stream. Neither needs a
+//! Writes a [`RestoreTree`] to a local directory, or one of its files to a stream. Neither needs a
 //! cluster. Files are placed as in a download: under a temporary name, and never through a link.
 
 use crate::api::error::is_transient;

@@ -43,7 +43,7 @@ pub trait PartStore: Send + Sync {
     fn read_parts(&self, parts: Vec<RestorePart>) -> BoxFuture<'_, Vec<Result<Bytes>>>;
 }
 
-/// One entry of an [`RestoreTree`].
+/// One entry of a [`RestoreTree`].
 #[derive(Clone, Debug)]
 pub struct RestoreEntry {
     /// The path within the tree, whose root is `/`.
@@ -62,7 +62,7 @@ pub struct RestoreEntry {
     pub content: RestoreContent,
 }
 
-/// The type and the content of an [`RestoreEntry`].
+/// The type and the content of a [`RestoreEntry`].
 #[derive(Clone, Debug)]
 pub enum RestoreContent {
     /// A directory, with the fields of the policy that it sets, its origin and its quota.

@@ -1,4 +1,4 @@
-//! Writes an [`RestoreTree`] into the cluster. It keeps no state of its own: a repeated run skips the
+//! Writes a [`RestoreTree`] into the cluster. It keeps no state of its own: a repeated run skips the
 //! files that are equal, and the cluster recognises the chunks of an unfinished one.
 //! `compare` decides which files are equal, and `dry_run` only reports.
 
@@ -251,7 +251,7 @@ impl TreeRestore<'_> {
         })
     }
 
-    /// Returns the operation that gives a directory its origin. An existing marker stays, because an
+    /// Returns the operation that gives a directory its origin. An existing marker stays, because a
     /// restore removes nothing. The root never becomes implicit, because it may be a bucket.
     fn origin_op(&self, entry: &RestoreEntry, existing: Option<&EntryInfo>) -> Option<Op> {
         let may_change = match existing {
