@@ -4,7 +4,7 @@ import dis
 import inspect
 import sys
 import traceback
-from types import TracebackType
+from types import FrameType, TracebackType
 
 from . import errors
 
@@ -36,15 +36,37 @@ def is_leaving_with_block(exception: BaseException) -> bool:
     A wrapper does not pass that on to the `close` of its file, so only the interpreter's frames tell.
     """
     running = {frame for frame, _ in traceback.walk_stack(inspect.currentframe())}
-    return any(
-        frame in running and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "WITH_EXCEPT_START"
-        for frame, _ in traceback.walk_tb(exception.__traceback__)
-    )
+    frames = (frame for frame, _ in traceback.walk_tb(exception.__traceback__))
+    return any(frame in running and _exits_failed_block(frame) for frame in frames)
+
+
+def _exits_failed_block(frame: FrameType) -> bool:
+    return dis.opname[frame.f_code.co_code[frame.f_lasti]] == "WITH_EXCEPT_START"
+
+
+def reject_failed_cache_file() -> None:
+    """Raises the exception of a failed `with` block if fsspec's cache is uploading the file of that block.
+
+    The cache uploads it in any case; see findings/fsspec-cache-failed-block.sh.
+    """
+    exception = sys.exception()
+    if exception is None:
+        return
+    cached = None
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        if frame.f_code.co_qualname == "LocalTempFile.close":
+            cached = frame.f_locals["self"]
+        elif not frame.f_globals.get("__name__", "").startswith(("dfs.", "fsspec.")):
+            break
+    if cached is not None and _exits_failed_block(frame):
+        cached.discard()
+        ensure_noticed(exception, cached.path)
+        raise exception
 
 
 def ensure_noticed(exception: BaseException | None, path: str | None = None) -> None:
     """Raises if the exception for which a `with` block was discarded would pass for a success."""
     is_clean_exit = isinstance(exception, SystemExit) and exception.code in (None, 0)
     if is_clean_exit or isinstance(exception, GeneratorExit):
-        cause = f"{type(exception).__name__} has ended the `with` block"
-        raise errors._new("discarded", f"nothing was stored ({cause}); leave it first", path) from exception
+        cause = f"{type(exception).__name__} came before the commit"
+        raise errors._new("discarded", f"nothing was stored ({cause}); commit it first", path) from exception

@@ -310,14 +310,23 @@ class Writer(_File):
                 raise
 
     def _discard_during(self, exception: BaseException) -> NoReturn:
-        is_own_failure = exception is self._failure
+        # An interrupt or an exit must not become an error that the program handles.
+        continues = (
+            exception is self._failure
+            or not isinstance(exception, Exception)
+            or is_leaving_with_block(exception)
+        )
+        # Its transaction must then fail too, even if a library ignores the error.
+        self._is_abandoned = not continues
         self.discard()
         text = f"the written data is discarded (the file was closed during {type(exception).__name__})"
         _log.warning("%s: %s", self.path, text)
-        if is_own_failure or is_leaving_with_block(exception):
+        if continues:
             ensure_noticed(exception, self.path)
             raise exception
-        hint = "call `commit` or `discard` instead, or close it after the handler"
+        hint = (
+            "call `commit` or `discard` instead (on `buffer`, for a wrapper), or close it after the handler"
+        )
         raise errors._new("discarded", f"{text}; {hint}", self.path) from exception
 
     def _finish(self) -> None:

@@ -16,6 +16,7 @@ from .. import errors
 from .._batch import as_bytes
 from .._channel import checked, remote_path
 from .._client import Client
+from .._discard import reject_failed_cache_file
 from .._files import Reader, Upload, Writer, as_text, check_target, parse_mode, write_operation
 from ..errors import ABSENT
 from ._codec import Compressor
@@ -430,6 +431,7 @@ class DfsFileSystem(StrictPaths):
         **kwargs,
     ):
         """Uploads files with their modes and modification times. Small files share requests."""
+        reject_failed_cache_file()
         dirs, files = plan_copy(LocalFiles(), lpath, self, rpath, recursive, maxdepth)
         self._make_dirs(dirs)
         callback.set_size(len(files))

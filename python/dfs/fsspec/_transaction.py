@@ -198,7 +198,9 @@ class Transaction(fsspec.transaction.Transaction):
     def _commit(self):
         if self._open_files:
             path = next(iter(self._open_files)).path
-            raise errors._new("usage", "the transaction is discarded (this file is still open)", path)
+            raise errors._new(
+                "usage", "the transaction is discarded (this file is still open, or lost)", path
+            )
         writes = list(self._writes.values())
         # The upload of a large file needs its directory.
         self._channel.make_parents(it["path"] for it, _ in writes if _is_large(it))

@@ -168,3 +168,41 @@ def test_a_transaction_does_not_commit_without_a_file_that_it_has_lost(fs, path,
         except queue.Empty:
             file.close()
     assert content(fs, path) == b"old"
+
+
+def test_a_transaction_fails_although_the_error_of_a_close_is_ignored(fs, path):
+    with pytest.raises(dfs.UsageError, match="lost"), fs.transaction:
+        fs.rm(path)
+        file = fs.open(f"{path}.new", "wb")
+        try:
+            raise queue.Empty
+        except queue.Empty:
+            with contextlib.suppress(OSError):
+                file.close()
+    assert content(fs, path) == b"old"
+
+
+@pytest.mark.parametrize("exception", [KeyboardInterrupt(), SystemExit(3)])
+def test_a_close_does_not_turn_an_interrupt_into_an_error(fs, path, exception):
+    file = fs.open(path, "wb")
+    with pytest.raises(type(exception)):
+        try:
+            raise exception
+        finally:
+            file.close()
+    assert content(fs, path) == b"old"
+
+
+@pytest.mark.parametrize("cache", ["simplecache", "filecache"])
+@pytest.mark.parametrize("mode", ["wb", "w"])
+def test_a_failed_block_stores_nothing_through_a_cache(fs, path, cache, mode):
+    url = f"{cache}::dfs://{path}"
+    try:
+        with fsspec.open(url, mode) as file:
+            write(file)
+            raise KeyError
+    except KeyError:
+        assert content(fs, path) == b"old"
+        with fsspec.open(url, mode) as file:
+            write(file)
+    assert content(fs, path) == b"new"
