@@ -18,8 +18,8 @@ const SEED_VAR: &str = "DFS_SIM_SEED";
 const JOBS_VAR: &str = "DFS_SIM_JOBS";
 /// So many seeds are certain to use delegations, whatever their faults.
 const SERIES_SEEDS_MIN: usize = 16;
-/// A short run with shards.
-const BASIC_SEED: u64 = 30;
+/// Power cuts on all hosts, leader kills and clock jumps; reads that outlast the release delay.
+const BASIC_SEED: u64 = 3;
 
 /// The result of one child process.
 struct SeedResult {

@@ -478,78 +478,6 @@ impl Workload {
     }
 }
 
-#[test]
-fn reads_and_writes_continue_while_nodes_join_and_leave() {
-    let mut cluster = Cluster::start(3);
-    put_tree(&cluster);
-    cluster.dfs(&["mkdir", "/w"]).ok();
-    std::fs::create_dir(cluster.path("w")).unwrap();
-    let address = |cluster: &Cluster, index: usize| cluster.members[index].address.clone();
-    let work = Arc::new(Workload {
-        dir: cluster.dir.clone(),
-        nodes: RwLock::new((0..3).map(|index| address(&cluster, index)).collect()),
-        written: AtomicU64::new(0),
-        read: AtomicU64::new(0),
-        stop: AtomicBool::new(false),
-    });
-    let writer = work.clone();
-    let reader = work.clone();
-    let writer = std::thread::spawn(move || writer.write());
-    until(HEALTHY_WITHIN, "there is something to read", || {
-        work.written.load(Ordering::SeqCst) > 4
-    });
-    let reader = std::thread::spawn(move || reader.read());
-    for nodes in [5, 7] {
-        while cluster.members.len() < nodes {
-            let index = cluster.join();
-            work.nodes.write().unwrap().push(address(&cluster, index));
-        }
-        cluster.until_health("green", MOVED_WITHIN);
-        for index in 0..nodes {
-            // Some nodes have no replica of the root group and do not know where all of its
-            // replicas are.
-            cluster.dfs_at(index, &["user", "ls"]).ok();
-        }
-        work.wait_for_progress();
-    }
-    // Remove the leader and the oldest other nodes, two at a time.
-    let leader = cluster.leader(1);
-    let others = (0..7).filter(|index| *index != leader);
-    let leave: Vec<usize> = std::iter::once(leader).chain(others).take(4).collect();
-    for two in leave.chunks(2) {
-        let id = |cluster: &Cluster, index: usize| cluster.members[index].id;
-        for index in two {
-            let number = id(&cluster, *index).to_string();
-            cluster.dfs(&["node", "drain", &number]).ok();
-        }
-        for index in two {
-            until(MOVED_WITHIN, "the node is drained", || {
-                state_of(&cluster, id(&cluster, *index)) == "drained"
-            });
-            let gone = address(&cluster, *index);
-            work.nodes.write().unwrap().retain(|node| *node != gone);
-            let number = id(&cluster, *index).to_string();
-            cluster.dfs(&["node", "remove", &number]).ok();
-            assert_eq!(cluster.wait_for_exit(*index), 5, "{}", cluster.log(*index));
-        }
-        work.wait_for_progress();
-    }
-    work.stop.store(true, Ordering::SeqCst);
-    for user in [writer, reader] {
-        user.join().expect("no error");
-    }
-    cluster.until_health("green", MOVED_WITHIN);
-    until(MOVED_WITHIN, "every chunk has three copies", || {
-        is_fully_replicated(&cluster, 3)
-    });
-    for index in (0..7).filter(|index| !leave.contains(index)) {
-        cluster.assert_same_tree(index, "tree", "/t");
-        cluster.assert_same_tree(index, "w", "/w");
-    }
-    cluster.dfs(&["fsck"]).ok();
-    eprintln!("written: {:?}, read: {:?}", work.written, work.read);
-}
-
 /// Any node can serve the request, including one without a replica of the root group.
 #[test]
 fn a_node_without_a_replica_of_the_root_group_knows_the_users() {
@@ -597,4 +525,80 @@ fn an_interrupted_join_can_be_retried_with_the_same_token() {
     std::fs::remove_dir(&obstacle).unwrap();
     cluster.run_with(index, &join);
     assert_eq!(cluster.members[index].id, 2);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn reads_and_writes_continue_while_nodes_join_and_leave() {
+        let mut cluster = Cluster::start(3);
+        put_tree(&cluster);
+        cluster.dfs(&["mkdir", "/w"]).ok();
+        std::fs::create_dir(cluster.path("w")).unwrap();
+        let address = |cluster: &Cluster, index: usize| cluster.members[index].address.clone();
+        let work = Arc::new(Workload {
+            dir: cluster.dir.clone(),
+            nodes: RwLock::new((0..3).map(|index| address(&cluster, index)).collect()),
+            written: AtomicU64::new(0),
+            read: AtomicU64::new(0),
+            stop: AtomicBool::new(false),
+        });
+        let writer = work.clone();
+        let reader = work.clone();
+        let writer = std::thread::spawn(move || writer.write());
+        until(HEALTHY_WITHIN, "there is something to read", || {
+            work.written.load(Ordering::SeqCst) > 4
+        });
+        let reader = std::thread::spawn(move || reader.read());
+        for nodes in [5, 7] {
+            while cluster.members.len() < nodes {
+                let index = cluster.join();
+                work.nodes.write().unwrap().push(address(&cluster, index));
+            }
+            cluster.until_health("green", MOVED_WITHIN);
+            for index in 0..nodes {
+                // Some nodes have no replica of the root group and do not know where all of its
+                // replicas are.
+                cluster.dfs_at(index, &["user", "ls"]).ok();
+            }
+            work.wait_for_progress();
+        }
+        // Remove the leader and the oldest other nodes, two at a time.
+        let leader = cluster.leader(1);
+        let others = (0..7).filter(|index| *index != leader);
+        let leave: Vec<usize> = std::iter::once(leader).chain(others).take(4).collect();
+        for two in leave.chunks(2) {
+            let id = |cluster: &Cluster, index: usize| cluster.members[index].id;
+            for index in two {
+                let number = id(&cluster, *index).to_string();
+                cluster.dfs(&["node", "drain", &number]).ok();
+            }
+            for index in two {
+                until(MOVED_WITHIN, "the node is drained", || {
+                    state_of(&cluster, id(&cluster, *index)) == "drained"
+                });
+                let gone = address(&cluster, *index);
+                work.nodes.write().unwrap().retain(|node| *node != gone);
+                let number = id(&cluster, *index).to_string();
+                cluster.dfs(&["node", "remove", &number]).ok();
+                assert_eq!(cluster.wait_for_exit(*index), 5, "{}", cluster.log(*index));
+            }
+            work.wait_for_progress();
+        }
+        work.stop.store(true, Ordering::SeqCst);
+        for user in [writer, reader] {
+            user.join().expect("no error");
+        }
+        cluster.until_health("green", MOVED_WITHIN);
+        until(MOVED_WITHIN, "every chunk has three copies", || {
+            is_fully_replicated(&cluster, 3)
+        });
+        for index in (0..7).filter(|index| !leave.contains(index)) {
+            cluster.assert_same_tree(index, "tree", "/t");
+            cluster.assert_same_tree(index, "w", "/w");
+        }
+        cluster.dfs(&["fsck"]).ok();
+        eprintln!("written: {:?}, read: {:?}", work.written, work.read);
+    }
 }

@@ -213,16 +213,20 @@ fn a_validator_holds_until_something_changes_and_opens_nothing() {
     }
 }
 
-#[test]
-fn an_ordinary_user_runs_the_sharing_benchmark() {
-    let cluster = cluster_with_ann(1);
-    cluster.dfs(&["mkdir", "--mode", "777", "/tmp"]).ok();
-    let bench = "--identity ann --json bench sharing --dir /tmp --files 20 --duration 2s";
-    let phases = cluster.dfs(&Vec::from_iter(bench.split(' '))).json();
-    let phases = phases.as_array().unwrap();
-    let complete = phases
-        .iter()
-        .filter(|phase| phase["count"].as_u64() > Some(0));
-    assert!(complete.count() >= 8, "{phases:?}");
-    assert_eq!(cluster.dfs(&["ls", "/tmp"]).ok(), "");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_ordinary_user_runs_the_sharing_benchmark() {
+        let cluster = cluster_with_ann(1);
+        cluster.dfs(&["mkdir", "--mode", "777", "/tmp"]).ok();
+        let bench = "--identity ann --json bench sharing --dir /tmp --files 20 --duration 2s";
+        let phases = cluster.dfs(&Vec::from_iter(bench.split(' '))).json();
+        let phases = phases.as_array().unwrap();
+        let complete = phases
+            .iter()
+            .filter(|phase| phase["count"].as_u64() > Some(0));
+        assert!(complete.count() >= 8, "{phases:?}");
+        assert_eq!(cluster.dfs(&["ls", "/tmp"]).ok(), "");
+    }
 }

@@ -147,40 +147,6 @@ fn an_invalid_split_reports_the_cause_and_changes_nothing() {
 }
 
 #[test]
-fn a_directory_with_child_shards_can_be_split_and_moved_across_shards() {
-    let mut cluster = Cluster::start(3);
-    cluster.write("a/c/g/h", b"deeper");
-    put_tree(&cluster);
-    cluster.dfs(&["mkdir", "/z"]).ok();
-    let wait_for_shards = |cluster: &Cluster, at: &[&str]| {
-        until(HEALTHY_WITHIN, "all shards are listed", || {
-            shards(cluster) == at
-        });
-    };
-    for at in ["/a/b/c", "/a/c/g", "/z", "/a/b"] {
-        cluster.dfs(&["shard", "split", at]).ok();
-        (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/a"));
-    }
-    wait_for_shards(&cluster, &["/", "/a/b", "/a/b/c", "/a/c/g", "/z"]);
-    cluster.dfs(&["mv", "/a/b/c", "/a/b/d"]).ok();
-    cluster.dfs(&["rm", "-r", "/a/b"]).ok();
-    cluster.dfs(&["undelete", "/a/b"]).ok();
-    cluster.dfs(&["mv", "/a/b/d", "/a/b/c"]).ok();
-    // The move makes `/a` a shard.
-    cluster.dfs(&["mv", "/a", "/z/a"]).ok();
-    wait_for_shards(
-        &cluster,
-        &["/", "/z", "/z/a", "/z/a/b", "/z/a/b/c", "/z/a/c/g"],
-    );
-    for index in 0..3 {
-        cluster.kill(index);
-    }
-    cluster.run_all(&[0, 1, 2]);
-    (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/z/a"));
-    assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
-}
-
-#[test]
 fn a_shard_merges_back_into_its_parent() {
     let mut cluster = Cluster::start(3);
     for file in 0..1_300 {
@@ -230,72 +196,6 @@ fn a_shard_merges_back_into_its_parent() {
     // The directory can be split again.
     cluster.dfs(&["shard", "split", "/a/b"]).ok();
     cluster.assert_same_tree(1, "a", "/a");
-}
-
-#[test]
-fn renaming_a_directory_renames_its_child_shards() {
-    let mut cluster = Cluster::start(3);
-    put_tree(&cluster);
-    for at in ["/a", "/a/b", "/a/b/c"] {
-        cluster.dfs(&["shard", "split", at]).ok();
-    }
-    cluster.dfs(&["mkdir", "-p", "/x/y", "/a/z"]).ok();
-    // Rename the root of a shard, then shards with child shards, then an ancestor of all of them.
-    for (from, to, all) in [
-        ("/a/b/c", "/a/b/d", "/a"),
-        ("/a/b/d", "/a/b/c", "/a"),
-        ("/a", "/x/y/a", "/x/y/a"),
-        ("/x", "/w", "/w/y/a"),
-        ("/w/y/a", "/a", "/a"),
-    ] {
-        cluster.dfs(&["mv", from, to]).ok();
-        let gone = cluster.dfs(&["ls", from]);
-        assert_eq!(gone.status, 3, "{from}: {}", gone.stderr);
-        if from != "/a/b/c" {
-            for index in 0..3 {
-                cluster.dfs(&["rmdir", &format!("{all}/z")]).ok();
-                cluster.assert_same_tree(index, "a", all);
-                cluster.dfs(&["mkdir", &format!("{all}/z")]).ok();
-            }
-        }
-    }
-    until(HEALTHY_WITHIN, "all shards are listed", || {
-        shards(&cluster) == ["/", "/a", "/a/b", "/a/b/c"]
-    });
-    for index in 0..3 {
-        cluster.kill(index);
-    }
-    cluster.run_all(&[0, 1, 2]);
-    assert_eq!(cluster.dfs(&["ls", "/a/b/c"]).ok(), "f\n");
-    assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
-}
-
-#[test]
-fn rm_and_undelete_of_a_directory_include_its_child_shards() {
-    let cluster = Cluster::start(3);
-    put_tree(&cluster);
-    cluster.dfs(&["mkdir", "-p", "/z/empty"]).ok();
-    for at in ["/a", "/a/b", "/z", "/z/empty"] {
-        cluster.dfs(&["shard", "split", at]).ok();
-    }
-    for at in ["/a/b", "/a"] {
-        cluster.dfs(&["rm", "-r", at]).ok();
-        assert_eq!(cluster.dfs(&["ls", at]).status, 3);
-        assert_eq!(cluster.dfs(&["stat", "/a/b/f1"]).status, 3);
-        // The name can be reused at once, and then blocks the undelete.
-        cluster.dfs(&["mkdir", "-p", &format!("{at}/new")]).ok();
-        assert_eq!(cluster.dfs(&["ls", at]).ok(), "new/\n");
-        assert_eq!(cluster.dfs(&["undelete", at]).status, 4);
-        cluster.dfs(&["mv", at, "/aside"]).ok();
-        cluster.dfs(&["undelete", at]).ok();
-        cluster.dfs(&["rm", "-r", "/aside"]).ok();
-        for index in 0..3 {
-            cluster.assert_same_tree(index, "a", "/a");
-        }
-    }
-    // An empty shard needs no `-r`, and is removed before its parent.
-    cluster.dfs(&["rmdir", "/z/empty", "/z"]).ok();
-    assert_eq!(cluster.dfs(&["ls", "/"]).ok(), "a/\n");
 }
 
 #[test]
@@ -695,37 +595,6 @@ fn a_batch_over_too_many_shards_is_rejected_unless_already_applied() {
     batch("early").ok();
 }
 
-#[test]
-fn shards_and_large_directories_move_in_a_batch() {
-    let cluster = Cluster::start(3);
-    for file in 0..1_100 {
-        cluster.write(&format!("many/d{}/f{file}", file % 7), b"");
-    }
-    put_tree(&cluster);
-    cluster.dfs(&["put", "-q", "-r", "many", "/many"]).ok();
-    cluster.dfs(&["mkdir", "/b", "/c"]).ok();
-    for at in ["/a", "/a/b", "/b", "/c"] {
-        cluster.dfs(&["shard", "split", at]).ok();
-    }
-    let lines = [
-        r#"{"op":"mv","from":"/a","to":"/b/a"}"#,
-        r#"{"op":"mv","from":"/many","to":"/c/many"}"#,
-        r#"{"op":"put","path":"/c/f","data":"1"}"#,
-    ];
-    cluster.write("batch", lines.join("\n").as_bytes());
-    let rejected = format!("{}\n{}", lines.join("\n"), r#"{"op":"rm","path":"/x"}"#);
-    cluster.write("rejected", rejected.as_bytes());
-    cluster.dfs(&["batch", "rejected"]).fails(3);
-    (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/a"));
-    cluster.dfs(&["batch", "batch"]).ok();
-    (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/b/a"));
-    cluster.assert_same_tree(0, "many", "/c/many");
-    assert_eq!(cluster.dfs(&["ls", "/"]).ok(), "b/\nc/\n");
-    assert_eq!(cluster.dfs(&["ls", "/c"]).ok(), "f\nmany/\n");
-    let fsck = cluster.dfs(&["fsck", "/"]).ok();
-    assert!(fsck.starts_with("checked"), "{fsck}");
-}
-
 /// Batches write the same counter to two files in two shards while each node is killed in turn. A
 /// reader that alternates between the files must never see the counter decrease.
 #[test]
@@ -880,81 +749,6 @@ fn replicas_move_to_a_new_node_automatically_and_on_request() {
 }
 
 #[test]
-fn a_shard_root_moves_into_another_shard() {
-    let cluster = Cluster::start(3);
-    put_tree(&cluster);
-    cluster.dfs(&["mkdir", "/b", "/c"]).ok();
-    cluster.write("file", b"in the way");
-    cluster.dfs(&["put", "-q", "file", "/b/taken"]).ok();
-    for at in ["/a", "/a/b", "/b"] {
-        cluster.dfs(&["shard", "split", at]).ok();
-    }
-    let wait_for_shards = |at: &[&str]| {
-        until(HEALTHY_WITHIN, "all shards are listed", || {
-            let mut reported = shards(&cluster);
-            reported.retain(|prefix| prefix != "(removed)");
-            reported == at
-        });
-    };
-    cluster.dfs(&["mv", "/a", "/b/a"]).ok();
-    (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/b/a"));
-    assert_eq!(cluster.dfs(&["stat", "/a"]).status, 3);
-    wait_for_shards(&["/", "/b", "/b/a", "/b/a/b"]);
-    // Rejected moves: below itself, onto an existing file, and from its former path.
-    assert_eq!(cluster.dfs(&["mv", "/b", "/b/a/b/x"]).status, 2);
-    cluster.dfs(&["mv", "/b/a", "/c/a"]).ok();
-    assert_eq!(cluster.dfs(&["mv", "/c/a", "/b/taken"]).status, 4);
-    assert_eq!(cluster.dfs(&["mv", "/b/a", "/c/x"]).status, 3);
-    (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/c/a"));
-    cluster.dfs(&["rm", "-r", "/b"]).ok();
-    cluster.dfs(&["mv", "--overwrite", "/c/a/b", "/c/b"]).ok();
-    wait_for_shards(&["/", "/c/a", "/c/b"]);
-    cluster.assert_same_tree(1, "a/b", "/c/b");
-    cluster.until_health("green", HEALTHY_WITHIN);
-    let fsck = cluster.dfs(&["fsck", "/"]).ok();
-    assert!(fsck.starts_with("checked"), "{fsck}");
-}
-
-#[test]
-fn mv_replaces_a_shard_root_only_if_it_is_empty() {
-    let cluster = Cluster::start(3);
-    put_tree(&cluster);
-    cluster
-        .dfs(&["mkdir", "-p", "/b/none", "/none", "/two", "/x/a", "/x/two"])
-        .ok();
-    cluster.write("none", b"a file");
-    cluster.dfs(&["put", "-q", "none", "/x/none"]).ok();
-    for at in ["/a", "/b", "/b/none", "/none", "/two"] {
-        cluster.dfs(&["shard", "split", at]).ok();
-    }
-    for (from, to, why) in [
-        ("/x/a", "/", "not empty"),
-        ("/x/none", "/", "is a directory"),
-        ("/x/none", "/b", "is a directory"),
-    ] {
-        let rejected = cluster.dfs(&["mv", "--overwrite", from, to]);
-        assert_eq!(rejected.status, 4, "{from} {to}: {}", rejected.stderr);
-        assert!(rejected.stderr.contains(why), "{to}: {}", rejected.stderr);
-    }
-    cluster.dfs(&["rm", "/x/none"]).ok();
-    cluster.dfs(&["mv", "/a", "/x/none"]).ok();
-    assert_eq!(cluster.dfs(&["mv", "/x/none", "/"]).status, 4);
-    // Replace a shard root from the same parent shard, then across shards.
-    cluster.dfs(&["mv", "--overwrite", "/x/none", "/"]).ok();
-    (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/none"));
-    cluster.dfs(&["mv", "--overwrite", "/none", "/b"]).ok();
-    (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/b/none"));
-    cluster.write(
-        "ops",
-        br#"{"op":"mv","from":"/x/two","to":"/two","overwrite":true}"#,
-    );
-    cluster.dfs(&["batch", "ops"]).ok();
-    assert_eq!(cluster.dfs(&["ls", "/"]).ok(), "b/\ntwo/\nx/\n");
-    let fsck = cluster.dfs(&["fsck", "/"]).ok();
-    assert!(fsck.starts_with("checked"), "{fsck}");
-}
-
-#[test]
 fn a_large_directory_moves_into_another_shard() {
     let cluster = Cluster::start(3);
     for file in 0..1_200 {
@@ -1068,5 +862,211 @@ mod slow {
             (0..3).map(removed).collect::<Vec<_>>() == [4, 4, 4]
         });
         assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
+    }
+
+    #[test]
+    fn renaming_a_directory_renames_its_child_shards() {
+        let mut cluster = Cluster::start(3);
+        put_tree(&cluster);
+        for at in ["/a", "/a/b", "/a/b/c"] {
+            cluster.dfs(&["shard", "split", at]).ok();
+        }
+        cluster.dfs(&["mkdir", "-p", "/x/y", "/a/z"]).ok();
+        // Rename the root of a shard, then shards with child shards, then an ancestor of all of them.
+        for (from, to, all) in [
+            ("/a/b/c", "/a/b/d", "/a"),
+            ("/a/b/d", "/a/b/c", "/a"),
+            ("/a", "/x/y/a", "/x/y/a"),
+            ("/x", "/w", "/w/y/a"),
+            ("/w/y/a", "/a", "/a"),
+        ] {
+            cluster.dfs(&["mv", from, to]).ok();
+            let gone = cluster.dfs(&["ls", from]);
+            assert_eq!(gone.status, 3, "{from}: {}", gone.stderr);
+            if from != "/a/b/c" {
+                for index in 0..3 {
+                    cluster.dfs(&["rmdir", &format!("{all}/z")]).ok();
+                    cluster.assert_same_tree(index, "a", all);
+                    cluster.dfs(&["mkdir", &format!("{all}/z")]).ok();
+                }
+            }
+        }
+        until(HEALTHY_WITHIN, "all shards are listed", || {
+            shards(&cluster) == ["/", "/a", "/a/b", "/a/b/c"]
+        });
+        for index in 0..3 {
+            cluster.kill(index);
+        }
+        cluster.run_all(&[0, 1, 2]);
+        assert_eq!(cluster.dfs(&["ls", "/a/b/c"]).ok(), "f\n");
+        assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
+    }
+
+    #[test]
+    fn a_directory_with_child_shards_can_be_split_and_moved_across_shards() {
+        let mut cluster = Cluster::start(3);
+        cluster.write("a/c/g/h", b"deeper");
+        put_tree(&cluster);
+        cluster.dfs(&["mkdir", "/z"]).ok();
+        let wait_for_shards = |cluster: &Cluster, at: &[&str]| {
+            until(HEALTHY_WITHIN, "all shards are listed", || {
+                shards(cluster) == at
+            });
+        };
+        for at in ["/a/b/c", "/a/c/g", "/z", "/a/b"] {
+            cluster.dfs(&["shard", "split", at]).ok();
+            (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/a"));
+        }
+        wait_for_shards(&cluster, &["/", "/a/b", "/a/b/c", "/a/c/g", "/z"]);
+        cluster.dfs(&["mv", "/a/b/c", "/a/b/d"]).ok();
+        cluster.dfs(&["rm", "-r", "/a/b"]).ok();
+        cluster.dfs(&["undelete", "/a/b"]).ok();
+        cluster.dfs(&["mv", "/a/b/d", "/a/b/c"]).ok();
+        // The move makes `/a` a shard.
+        cluster.dfs(&["mv", "/a", "/z/a"]).ok();
+        wait_for_shards(
+            &cluster,
+            &["/", "/z", "/z/a", "/z/a/b", "/z/a/b/c", "/z/a/c/g"],
+        );
+        for index in 0..3 {
+            cluster.kill(index);
+        }
+        cluster.run_all(&[0, 1, 2]);
+        (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/z/a"));
+        assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
+    }
+
+    #[test]
+    fn shards_and_large_directories_move_in_a_batch() {
+        let cluster = Cluster::start(3);
+        for file in 0..1_100 {
+            cluster.write(&format!("many/d{}/f{file}", file % 7), b"");
+        }
+        put_tree(&cluster);
+        cluster.dfs(&["put", "-q", "-r", "many", "/many"]).ok();
+        cluster.dfs(&["mkdir", "/b", "/c"]).ok();
+        for at in ["/a", "/a/b", "/b", "/c"] {
+            cluster.dfs(&["shard", "split", at]).ok();
+        }
+        let lines = [
+            r#"{"op":"mv","from":"/a","to":"/b/a"}"#,
+            r#"{"op":"mv","from":"/many","to":"/c/many"}"#,
+            r#"{"op":"put","path":"/c/f","data":"1"}"#,
+        ];
+        cluster.write("batch", lines.join("\n").as_bytes());
+        let rejected = format!("{}\n{}", lines.join("\n"), r#"{"op":"rm","path":"/x"}"#);
+        cluster.write("rejected", rejected.as_bytes());
+        cluster.dfs(&["batch", "rejected"]).fails(3);
+        (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/a"));
+        cluster.dfs(&["batch", "batch"]).ok();
+        (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/b/a"));
+        cluster.assert_same_tree(0, "many", "/c/many");
+        assert_eq!(cluster.dfs(&["ls", "/"]).ok(), "b/\nc/\n");
+        assert_eq!(cluster.dfs(&["ls", "/c"]).ok(), "f\nmany/\n");
+        let fsck = cluster.dfs(&["fsck", "/"]).ok();
+        assert!(fsck.starts_with("checked"), "{fsck}");
+    }
+
+    #[test]
+    fn rm_and_undelete_of_a_directory_include_its_child_shards() {
+        let cluster = Cluster::start(3);
+        put_tree(&cluster);
+        cluster.dfs(&["mkdir", "-p", "/z/empty"]).ok();
+        for at in ["/a", "/a/b", "/z", "/z/empty"] {
+            cluster.dfs(&["shard", "split", at]).ok();
+        }
+        for at in ["/a/b", "/a"] {
+            cluster.dfs(&["rm", "-r", at]).ok();
+            assert_eq!(cluster.dfs(&["ls", at]).status, 3);
+            assert_eq!(cluster.dfs(&["stat", "/a/b/f1"]).status, 3);
+            // The name can be reused at once, and then blocks the undelete.
+            cluster.dfs(&["mkdir", "-p", &format!("{at}/new")]).ok();
+            assert_eq!(cluster.dfs(&["ls", at]).ok(), "new/\n");
+            assert_eq!(cluster.dfs(&["undelete", at]).status, 4);
+            cluster.dfs(&["mv", at, "/aside"]).ok();
+            cluster.dfs(&["undelete", at]).ok();
+            cluster.dfs(&["rm", "-r", "/aside"]).ok();
+            for index in 0..3 {
+                cluster.assert_same_tree(index, "a", "/a");
+            }
+        }
+        // An empty shard needs no `-r`, and is removed before its parent.
+        cluster.dfs(&["rmdir", "/z/empty", "/z"]).ok();
+        assert_eq!(cluster.dfs(&["ls", "/"]).ok(), "a/\n");
+    }
+
+    #[test]
+    fn mv_replaces_a_shard_root_only_if_it_is_empty() {
+        let cluster = Cluster::start(3);
+        put_tree(&cluster);
+        cluster
+            .dfs(&["mkdir", "-p", "/b/none", "/none", "/two", "/x/a", "/x/two"])
+            .ok();
+        cluster.write("none", b"a file");
+        cluster.dfs(&["put", "-q", "none", "/x/none"]).ok();
+        for at in ["/a", "/b", "/b/none", "/none", "/two"] {
+            cluster.dfs(&["shard", "split", at]).ok();
+        }
+        for (from, to, why) in [
+            ("/x/a", "/", "not empty"),
+            ("/x/none", "/", "is a directory"),
+            ("/x/none", "/b", "is a directory"),
+        ] {
+            let rejected = cluster.dfs(&["mv", "--overwrite", from, to]);
+            assert_eq!(rejected.status, 4, "{from} {to}: {}", rejected.stderr);
+            assert!(rejected.stderr.contains(why), "{to}: {}", rejected.stderr);
+        }
+        cluster.dfs(&["rm", "/x/none"]).ok();
+        cluster.dfs(&["mv", "/a", "/x/none"]).ok();
+        assert_eq!(cluster.dfs(&["mv", "/x/none", "/"]).status, 4);
+        // Replace a shard root from the same parent shard, then across shards.
+        cluster.dfs(&["mv", "--overwrite", "/x/none", "/"]).ok();
+        (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/none"));
+        cluster.dfs(&["mv", "--overwrite", "/none", "/b"]).ok();
+        (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/b/none"));
+        cluster.write(
+            "ops",
+            br#"{"op":"mv","from":"/x/two","to":"/two","overwrite":true}"#,
+        );
+        cluster.dfs(&["batch", "ops"]).ok();
+        assert_eq!(cluster.dfs(&["ls", "/"]).ok(), "b/\ntwo/\nx/\n");
+        let fsck = cluster.dfs(&["fsck", "/"]).ok();
+        assert!(fsck.starts_with("checked"), "{fsck}");
+    }
+
+    #[test]
+    fn a_shard_root_moves_into_another_shard() {
+        let cluster = Cluster::start(3);
+        put_tree(&cluster);
+        cluster.dfs(&["mkdir", "/b", "/c"]).ok();
+        cluster.write("file", b"in the way");
+        cluster.dfs(&["put", "-q", "file", "/b/taken"]).ok();
+        for at in ["/a", "/a/b", "/b"] {
+            cluster.dfs(&["shard", "split", at]).ok();
+        }
+        let wait_for_shards = |at: &[&str]| {
+            until(HEALTHY_WITHIN, "all shards are listed", || {
+                let mut reported = shards(&cluster);
+                reported.retain(|prefix| prefix != "(removed)");
+                reported == at
+            });
+        };
+        cluster.dfs(&["mv", "/a", "/b/a"]).ok();
+        (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/b/a"));
+        assert_eq!(cluster.dfs(&["stat", "/a"]).status, 3);
+        wait_for_shards(&["/", "/b", "/b/a", "/b/a/b"]);
+        // Rejected moves: below itself, onto an existing file, and from its former path.
+        assert_eq!(cluster.dfs(&["mv", "/b", "/b/a/b/x"]).status, 2);
+        cluster.dfs(&["mv", "/b/a", "/c/a"]).ok();
+        assert_eq!(cluster.dfs(&["mv", "/c/a", "/b/taken"]).status, 4);
+        assert_eq!(cluster.dfs(&["mv", "/b/a", "/c/x"]).status, 3);
+        (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/c/a"));
+        cluster.dfs(&["rm", "-r", "/b"]).ok();
+        cluster.dfs(&["mv", "--overwrite", "/c/a/b", "/c/b"]).ok();
+        wait_for_shards(&["/", "/c/a", "/c/b"]);
+        cluster.assert_same_tree(1, "a/b", "/c/b");
+        cluster.until_health("green", HEALTHY_WITHIN);
+        let fsck = cluster.dfs(&["fsck", "/"]).ok();
+        assert!(fsck.starts_with("checked"), "{fsck}");
     }
 }

@@ -103,27 +103,31 @@ fn a_snapshot_that_is_removed_lets_a_file_finish_and_fails_a_walk() {
     assert_eq!(status(after_reuse), Some(3));
 }
 
-#[test]
-fn a_read_outlasts_retention_and_garbage_collection() {
-    let (node, data) = start();
-    node.dfs(&["put", "big", "/f"]).ok();
-    let cat = StalledCat::start(&node, "/f");
-    for seed in 2..13 {
-        node.write("small", &bytes(seed, CHUNK_BYTES));
-        node.dfs(&["put", "--overwrite", "small", "/f"]).ok();
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_read_outlasts_retention_and_garbage_collection() {
+        let (node, data) = start();
+        node.dfs(&["put", "big", "/f"]).ok();
+        let cat = StalledCat::start(&node, "/f");
+        for seed in 2..13 {
+            node.write("small", &bytes(seed, CHUNK_BYTES));
+            node.dfs(&["put", "--overwrite", "small", "/f"]).ok();
+        }
+        // Once this chunk is gone, so would be those of the read, if it had no pin.
+        node.write("control", &bytes(99, CHUNK_BYTES));
+        node.dfs(&["put", "control", "/control"]).ok();
+        node.dfs(&["rm", "--purge", "/control"]).ok();
+        let reaches = |what: &str, holds: fn(usize) -> bool| {
+            until(COLLECTED_WITHIN, what, || {
+                node.dfs(&["gc", "--now"]).ok();
+                holds(stored_chunks(&node))
+            });
+        };
+        reaches("all chunks are counted", |chunks| chunks == CHUNKS + 12);
+        reaches("the control is collected", |chunks| chunks < CHUNKS + 12);
+        cat.finishes_with(&data);
+        reaches("the released version is collected", |chunks| chunks <= 2);
     }
-    // Once this chunk is gone, so would be those of the read, if it had no pin.
-    node.write("control", &bytes(99, CHUNK_BYTES));
-    node.dfs(&["put", "control", "/control"]).ok();
-    node.dfs(&["rm", "--purge", "/control"]).ok();
-    let reaches = |what: &str, holds: fn(usize) -> bool| {
-        until(COLLECTED_WITHIN, what, || {
-            node.dfs(&["gc", "--now"]).ok();
-            holds(stored_chunks(&node))
-        });
-    };
-    reaches("all chunks are counted", |chunks| chunks == CHUNKS + 12);
-    reaches("the control is collected", |chunks| chunks < CHUNKS + 12);
-    cat.finishes_with(&data);
-    reaches("the released version is collected", |chunks| chunks <= 2);
 }

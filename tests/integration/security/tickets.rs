@@ -139,37 +139,6 @@ impl Reader {
 }
 
 #[test]
-fn any_node_serves_a_ticket_and_its_pin_after_a_split() {
-    let reader = Reader::start(4, &["/d/pinned", "/d/control"]);
-    let cluster = &reader.cluster;
-    let pinned = reader.ticket("/d/pinned");
-    let control = reader.ticket("/d/control");
-    let last_chunk = blake3::hash(&bytes(1, CHUNKS * CHUNK_BYTES)[(CHUNKS - 1) * CHUNK_BYTES..]);
-    let assert_readable = || {
-        for index in 0..4 {
-            let hash = reader.proof(index, pinned).right.chunk.hash;
-            assert_eq!(hash.0, *last_chunk.as_bytes(), "through node {index}");
-        }
-    };
-    assert_readable();
-    // From here on, the tickets name a shard that no longer has the pages.
-    cluster.dfs(&["shard", "split", "/d"]).ok();
-    assert_readable();
-
-    let outsider = reader.outsider();
-    reader.pin(outsider, pinned, false);
-    cluster.dfs(&["rm", "--purge", "/d/pinned"]).ok();
-    cluster.dfs(&["rm", "--purge", "/d/control"]).ok();
-    reader.until_dropped(outsider, control);
-    assert_readable();
-
-    let leader = cluster.leader(1);
-    let follower = (0..4).find(|index| ![leader, outsider].contains(index));
-    reader.pin(follower.unwrap(), pinned, true);
-    reader.until_dropped(outsider, pinned);
-}
-
-#[test]
 fn a_restarted_node_and_its_peers_accept_each_others_proofs() {
     let mut reader = Reader::start(3, &["/d/f"]);
     let ticket = reader.ticket("/d/f");
@@ -197,4 +166,40 @@ fn a_restarted_node_and_its_peers_accept_each_others_proofs() {
     (0..3).for_each(|index| reader.cluster.kill(index));
     reader.cluster.run_all(&[0, 1, 2]);
     assert!((0..3).all(|index| reader.accepts(index, oldest)));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn any_node_serves_a_ticket_and_its_pin_after_a_split() {
+        let reader = Reader::start(4, &["/d/pinned", "/d/control"]);
+        let cluster = &reader.cluster;
+        let pinned = reader.ticket("/d/pinned");
+        let control = reader.ticket("/d/control");
+        let last_chunk =
+            blake3::hash(&bytes(1, CHUNKS * CHUNK_BYTES)[(CHUNKS - 1) * CHUNK_BYTES..]);
+        let assert_readable = || {
+            for index in 0..4 {
+                let hash = reader.proof(index, pinned).right.chunk.hash;
+                assert_eq!(hash.0, *last_chunk.as_bytes(), "through node {index}");
+            }
+        };
+        assert_readable();
+        // From here on, the tickets name a shard that no longer has the pages.
+        cluster.dfs(&["shard", "split", "/d"]).ok();
+        assert_readable();
+
+        let outsider = reader.outsider();
+        reader.pin(outsider, pinned, false);
+        cluster.dfs(&["rm", "--purge", "/d/pinned"]).ok();
+        cluster.dfs(&["rm", "--purge", "/d/control"]).ok();
+        reader.until_dropped(outsider, control);
+        assert_readable();
+
+        let leader = cluster.leader(1);
+        let follower = (0..4).find(|index| ![leader, outsider].contains(index));
+        reader.pin(follower.unwrap(), pinned, true);
+        reader.until_dropped(outsider, pinned);
+    }
 }
