@@ -2,8 +2,8 @@
 //!
 //! Only `Resolve` depends on names. It returns a ticket that names the version's pages by id, and
 //! pages never change, so a read goes on whatever happens to the file's name, for as long as the
-//! ticket gets its [`renewal`](super::renewal). Any node serves the requests that carry a ticket,
-//! by asking the shards of its [`origin`](super::origin).
+//! ticket gets its [renewal](super::by_id). Any node serves the requests that carry a ticket,
+//! by asking the shards of its [`origin`](super::by_id::origin).
 
 use crate::caller::Caller;
 use crate::cluster::tickets::Signer;
