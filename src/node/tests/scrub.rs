@@ -128,7 +128,8 @@ fn requests_during_a_requested_scrub_get_one_more_complete_run() {
             assert!(repair.local_scrub_status().running);
         }
         process.handles.disk.clear_faults();
-        let _ = tokio::time::timeout(SHORT_WAIT, scrubbing).await;
+        // The throttle first pauses for as long as the read has hung.
+        let _ = tokio::time::timeout(10 * SHORT_WAIT, scrubbing).await;
         assert_eq!(scrubbed(&process), 10);
         assert!(!repair.local_scrub_status().running);
         assert!(!saved_progress(&process).await.is_requested);
