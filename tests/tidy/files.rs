@@ -9,9 +9,9 @@ const FILE_LINES_MAX: usize = 500;
 /// Files that read better in one piece, with their own limits.
 const LONG_FILES: &[(&str, usize)] = &[
     // All messages between nodes, each beside its response.
-    ("src/proto/peer.rs", 600),
+    ("src/proto/peer.rs", 550),
     // The steps of one write, in order.
-    ("src/shard/ops/write.rs", 700),
+    ("src/shard/ops/write.rs", 550),
 ];
 
 /// Modules in one folder. `x.rs` and `x/` are one module; `lib.rs` and `mod.rs` are none.
