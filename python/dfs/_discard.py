@@ -4,30 +4,54 @@ import dis
 import inspect
 import sys
 import traceback
+from collections.abc import Iterator
 from types import FrameType, TracebackType
 
 from . import errors
+
+_RESTORE_EXCEPTION = bytes(dis.opmap[name] for name in ("COPY", "POP_EXCEPT", "RERAISE"))
 
 
 class HandledExceptions:
     """The exceptions that are being handled when a file is opened. They say nothing about its content."""
 
     def __init__(self) -> None:
-        self._known: list[tuple[BaseException, TracebackType | None, bool]] = []
+        self._known: list[tuple[BaseException, TracebackType | None]] = []
         exception = sys.exception()
-        while exception is not None and exception not in self:
-            self._known.append((exception, exception.__traceback__, is_leaving_with_block(exception)))
+        self._handlers = set() if exception is None else set(_running_handlers())
+        while exception is not None and not self._is_known(exception):
+            self._known.append((exception, exception.__traceback__))
             exception = exception.__context__
 
     def __contains__(self, exception: BaseException) -> bool:
-        for known, trace, was_leaving in self._known:
-            # One that was raised again has a longer traceback, unless a bare `raise` did that.
-            if known is exception and trace is exception.__traceback__:
-                return was_leaving or not is_leaving_with_block(exception)
-        return False
+        # A bare `raise` leaves the exception as it was, but another handler then runs.
+        return self._is_known(exception) and self._handlers.issuperset(_running_handlers())
+
+    def _is_known(self, exception: BaseException) -> bool:
+        # One that was raised again by name has a longer traceback.
+        return any(known is exception and trace is exception.__traceback__ for known, trace in self._known)
 
     def clear(self) -> None:
         self._known.clear()
+
+
+def _running_handlers() -> Iterator[tuple[int, int]]:
+    """Identifies each `except`, `finally` and `with` block on the stack that is handling an exception.
+
+    CPython's exception table leads from the body of such a handler to the code that restores the
+    previous exception: COPY, POP_EXCEPT, RERAISE. Yields the frame's id and the offset of that code.
+    """
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        entries = dis.Bytecode(frame.f_code).exception_entries  # type: ignore[attr-defined]
+        code = frame.f_code.co_code
+        offset = frame.f_lasti
+        while entry := next((it for it in entries if it.start <= offset < it.end), None):
+            entries.remove(entry)
+            # The body of a `try` leads to the start of a handler that is not running.
+            has_started = dis.opname[code[offset]] != "PUSH_EXC_INFO"
+            offset = entry.target
+            if has_started and code[offset : offset + 6 : 2] == _RESTORE_EXCEPTION:
+                yield id(frame), offset
 
 
 def is_leaving_with_block(exception: BaseException) -> bool:

@@ -70,8 +70,31 @@ def test_a_close_during_an_exception_from_before_the_open_stores(fs, path, opene
         except ValueError:
             file = opener(fs, path)
             write(file.__enter__())
-        file.close()
+        with contextlib.nullcontext():
+            file.close()
     assert content(fs, path) == b"new"
+
+
+@all_files
+def test_an_exception_from_before_the_open_discards_if_it_is_raised_again(fs, path, opener):
+    def fail_in_another_frame():
+        with opener(fs, path) as file:
+            write(file)
+            raise
+
+    try:
+        raise KeyError
+    except KeyError:
+        file = opener(fs, path)
+        with pytest.raises(dfs.DiscardedError):
+            try:
+                write(file.__enter__())
+                raise
+            finally:
+                file.close()
+        with pytest.raises((KeyError, dfs.DiscardedError)):
+            fail_in_another_frame()
+    assert content(fs, path) == b"old"
 
 
 @own_files
