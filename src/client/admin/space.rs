@@ -20,10 +20,11 @@ impl Admin<'_> {
     }
 
     /// Returns the bytes that the latest GC cycle of each node has freed, over all copies. `None`: a
-    /// node has not responded, or its cycle has not ended within seconds.
+    /// cycle has not ended within seconds.
     ///
     /// # Errors
-    /// As [`Admin::space`]; `denied` for an ordinary user.
+    /// As [`Admin::space`]; `denied` for an ordinary user; `partial` if a cycle has failed, or its node
+    /// does not respond.
     pub async fn freed_by_gc(self) -> Result<Option<u64>> {
         self.call(call::Freed).await
     }

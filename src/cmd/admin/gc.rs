@@ -31,7 +31,7 @@ const AGE_SHOWN_MS_MIN: u64 = 10_000;
 ///
 /// Garbage collection runs by itself. Even with --now, content stays for a minute after it was last
 /// written or purged, so that running reads and writes do not lose it. Sizes count each byte once,
-/// however many copies it has. With --now, exits with status 10 if a node did not respond.
+/// however many copies it has. With --now, exits with status 10 if a node fails or does not respond.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -47,7 +47,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     if args.now {
         let df = DfJson::new(&count(&client).await);
         let action = format!(
-            "purge the trash of all users ({}), so that it cannot be undeleted, and delete the \
+            "purge the trash of all users (which frees {}), so that it cannot be undeleted, and delete the \
              garbage ({})",
             size(df.trash),
             size(df.garbage)
@@ -56,24 +56,20 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             return Ok(());
         }
     }
-    let (left, unreached) = match client.admin().gc(args.now).await {
+    let (left, freed) = match client.admin().gc(args.now).await {
+        Ok(left) if args.now => (left, client.admin().freed_by_gc().await),
+        Ok(left) => (left, Ok(Some(0))),
         // The purge is done, so the figures are still worth showing.
-        Err(error) if error.code == Code::Partial => (client.admin().gc(false).await?, Some(error)),
-        left => (left?, None),
+        Err(error) if error.code == Code::Partial => (client.admin().gc(false).await?, Err(error)),
+        Err(error) => return Err(error.into()),
     };
-    let freed = if unreached.is_some() {
-        None
-    } else if args.now {
-        client.admin().freed_by_gc().await.ok().flatten()
-    } else {
-        Some(0)
-    };
+    let raw_bytes = freed.clone().unwrap_or_default();
     let report = count(&client).await;
     let df = DfJson::new(&report);
     let content = report.count.and_then(|count| count.content);
     let gc = GcJson {
         left,
-        freed: freed.map(|raw| raw / u64::from(df.copies.max(1))),
+        freed: raw_bytes.map(|raw| raw / u64::from(df.copies.max(1))),
         trash: df.trash,
         released: content.map(|it| it.released),
         unreferenced: content.and_then(|it| it.unreferenced),
@@ -90,7 +86,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
     }
     cx.out.flush()?;
-    unreached.map_or(Ok(()), |error| Err(error.into()))
+    freed?;
+    Ok(())
 }
 
 /// Counts the space. A failure only makes the sizes unknown, because a purge does not need them.

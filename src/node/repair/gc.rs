@@ -316,6 +316,12 @@ impl GcCycle<'_> {
     }
 }
 
+/// Returns the error of a `dfs gc --now` that has left the garbage of some node.
+pub(crate) fn incomplete_gc(why: String) -> Error {
+    Error::new(Code::Partial, why)
+        .hint("the trash is purged, and each node deletes its garbage by itself later")
+}
+
 fn log_cycle(mode: GcMode, result: &Result<GcStats>) {
     let immediate = mode == GcMode::Immediate;
     match result {

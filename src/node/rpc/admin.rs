@@ -9,9 +9,10 @@ use crate::meta::maintenance::sweep::purge_deletions;
 use crate::meta::write::ensure_leader;
 use crate::node::Node;
 use crate::placement::decommission::{Decommission, weight_changed_message};
+use crate::repair::gc::incomplete_gc;
 use crate::replica::group::RootGroup;
 use crate::storage::GroupView;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Error, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, NodeId, ReadLevel};
 use dfs_identity::JoinToken;
@@ -386,8 +387,7 @@ impl Node {
         if !others.is_empty() {
             why = format!("{why} and on {} more", others.len());
         }
-        let hint = "the trash is purged, and each node deletes its garbage by itself later";
-        Err(Error::new(Code::Partial, why).hint(hint))
+        Err(incomplete_gc(why))
     }
 }
 

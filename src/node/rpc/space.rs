@@ -54,7 +54,8 @@ impl Node {
             }
             SpaceRequest::Freed => {
                 caller.ensure_admin("clean up the cluster")?;
-                Ok(SpaceResponse::Freed(self.repair.freed_by_all_nodes().await))
+                let freed = self.repair.freed_by_all_nodes().await;
+                freed.map(SpaceResponse::Freed)
             }
         }
     }

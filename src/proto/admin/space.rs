@@ -60,7 +60,7 @@ pub enum SpaceResponse {
     Report(Box<SpaceReport>),
     Uploads(UploadPage),
     Aborted,
-    /// Bytes on all disks. `None`: a node has not responded, or its cycle has not ended.
+    /// Bytes on all disks. `None`: a cycle has not ended.
     Freed(Option<u64>),
     Quotas(Vec<QuotaInfo>),
     QuotaPage(QuotaPage),

@@ -161,7 +161,7 @@ fn the_parts_add_up_to_what_the_nodes_store() {
         assert_eq!(seen[hidden], Value::Null, "{seen}");
     }
     let would = dfs(&cluster, "gc --now --dry-run").ok();
-    assert!(would.contains("(500KiB)"), "{would}");
+    assert!(would.contains("frees 500KiB"), "{would}");
 
     // Only the nodes know of the chunks that an aborted upload leaves.
     dfs(&cluster, "upload rm /shard/native").ok();

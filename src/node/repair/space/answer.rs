@@ -43,10 +43,8 @@ impl Repair {
             SpaceQuery::Freed => {
                 let ended = self.gc.requests.wait_until(|it| !it.is_pending());
                 let ended = tokio::time::timeout(CYCLE_WAIT_MAX, ended).await;
-                let freed = ended
-                    .ok()
-                    .and_then(|()| self.gc.freed_bytes.lock().clone()?.ok());
-                Ok(SpaceAnswer::Freed(freed))
+                let freed = ended.ok().and_then(|()| self.gc.freed_bytes.lock().clone());
+                freed.transpose().map(SpaceAnswer::Freed)
             }
             SpaceQuery::Count { .. } | SpaceQuery::Usage(_) => {
                 Err(Error::usage("only the root leader counts"))

@@ -1,6 +1,7 @@
 //! Asks all nodes and shards about their space: for one count, or for what GC has freed.
 
 use crate::repair::component::Repair;
+use crate::repair::gc::incomplete_gc;
 use crate::repair::space::answer::CYCLE_WAIT_MAX;
 use crate::repair::space::tally::Tally;
 use dfs_core::error::{Error, Result};
@@ -86,17 +87,25 @@ impl Repair {
         all
     }
 
-    /// Returns the bytes that the requested GC cycles of all nodes have freed, if all are known.
-    pub(crate) async fn freed_by_all_nodes(&self) -> Option<u64> {
+    /// Returns the bytes that the requested GC cycles of all nodes have freed, if all have ended.
+    ///
+    /// # Errors
+    /// `partial` if a cycle has failed, or its node does not respond.
+    pub(crate) async fn freed_by_all_nodes(&self) -> Result<Option<u64>> {
         let timeout = CYCLE_WAIT_MAX + PAGE_TIMEOUT;
-        let nodes = self.member_ids().into_iter();
-        let asked = nodes.map(|node| self.ask_node(node, SpaceQuery::Freed, timeout));
-        let freed = |answer| match answer {
-            Ok(SpaceAnswer::Freed(bytes)) => bytes,
-            _ => None,
+        let ask = |node| async move {
+            let error = match self.ask_node(node, SpaceQuery::Freed, timeout).await {
+                Ok(SpaceAnswer::Freed(bytes)) => return Ok(bytes),
+                Ok(_) => unexpected_answer(),
+                Err(error) => error,
+            };
+            let why = error.message;
+            Err(incomplete_gc(format!(
+                "garbage collection has failed on node {node} ({why})"
+            )))
         };
-        let answers = futures::future::join_all(asked).await;
-        answers.into_iter().map(freed).sum()
+        let freed = futures::future::try_join_all(self.member_ids().into_iter().map(ask)).await?;
+        Ok(freed.into_iter().sum())
     }
 
     fn member_ids(&self) -> Vec<NodeId> {
