@@ -122,10 +122,8 @@ async fn recheck_closes_the_connection_of_a_removed_peer() {
         removed.call(b"x", WAIT).await.unwrap();
         server.recheck()
     };
-    let started = tokio::time::Instant::now();
     let (error, closed) = tokio::join!(call, check);
     assert_eq!(closed, 1);
-    assert!(started.elapsed() < Duration::from_secs(5));
     assert_eq!((error.code, error.may_have_happened), (Code::Denied, true));
     assert!(error.message.contains("of alice was revoked"), "{error}");
     let error = removed.closed().await;

@@ -209,13 +209,12 @@ async fn absent_server_times_out_and_the_error_names_the_address() {
     drop(gone);
     let tls = ClientTls::new(&ca.user()).unwrap();
     let client = client().await;
-    let started = tokio::time::Instant::now();
     let deadline = Duration::from_millis(300);
     let connecting = client.connect(address, ALPN_CLIENT, &tls, deadline);
     let error = connecting.await.unwrap_err();
     assert_eq!(error.code, Code::Unavailable);
     assert!(error.message.contains(&address.to_string()), "{error}");
-    assert!(started.elapsed() < Duration::from_secs(2));
+    assert!(error.message.contains("within 300.0ms"), "{error}");
 }
 
 #[tokio::test]

@@ -210,14 +210,14 @@ async fn closing_does_not_wait_longer_than_its_grace() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         server.close(Duration::from_millis(100)).await;
     };
-    let started = tokio::time::Instant::now();
     let (result, ()) = tokio::join!(call, closing);
     let error = result.unwrap_err();
     assert_eq!(
         (error.code, error.may_have_happened),
         (Code::Unavailable, true)
     );
-    assert!(started.elapsed() < Duration::from_secs(3));
+    // The server has ended the call, and not its timeout.
+    assert!(error.message.contains("stopping"), "{error}");
 }
 
 /// Starts a server in its own runtime, so that a test can kill it: the socket closes without
