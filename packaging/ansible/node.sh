@@ -37,6 +37,8 @@ inspect() {
         [[ $(service UnitFileState) != enabled && $(service ActiveState) != active ]] ||
             fail "the service is set up, but $DATA has no node. Mount its disk; or if the data is lost, run \`dfs node rm\`, and here \`systemctl disable --now dfs\`"
         state=new
+    elif ! grep -qx "format = $(sed -n 's/^readonly DATA_FORMAT=//p' release/install.sh)" $DATA/node; then
+        fail "this release cannot read the format of $DATA; follow docs/guide/operate/upgrade.md"
     elif [[ $(service ActiveState) = active && $(service StatusText) =~ node=([0-9]+).*cluster=([0-9a-f]+) ]]; then
         node=${BASH_REMATCH[1]} cluster=${BASH_REMATCH[2]} state=outdated
         log_in

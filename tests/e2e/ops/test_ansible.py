@@ -132,7 +132,11 @@ def test_an_emptied_first_machine_never_creates_a_second_cluster(rack):
     ok_to_stop = lambda: rack.hosts[1].run(f"{ADMIN} node ok-to-stop 1", status=None).returncode == 0
     until(ok_to_stop, "the others have a quorum", interval=1)
 
-    first.run("systemctl stop dfs && rm -r /var/lib/dfs")
+    first.run("systemctl stop dfs && sed -i 's/^format = .*/format = 3/' /var/lib/dfs/node")
+    assert "cannot read the format" in rack.play(release, dfs_settings={"lease_reads": False}, status=2)
+    assert "lease_reads" not in first.run("cat /etc/dfs/dfs.toml").stdout
+
+    first.run("rm -r /var/lib/dfs")
     assert "Mount its disk" in rack.play(release, status=2)
     first.run("systemctl disable --now dfs")
     assert "include one that has" in rack.play(release, "--limit", "store-1", status=2)
