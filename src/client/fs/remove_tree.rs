@@ -273,3 +273,35 @@ fn remove(path: &DfsPath, what: Removal, purge: bool) -> Op {
         posix: None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Cancellation;
+    use crate::testing::TestCluster;
+    use crate::tests::path;
+    use dfs_shard::testing::mkdir_all;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cancellation_stops_the_walk() {
+        let other = TestCluster::one().client(None).await;
+        let made = other.fs().change(mkdir_all("/d/sub"), &OpIds::Automatic);
+        made.await.unwrap();
+        let cancellation = Cancellation::default();
+        cancellation.cancel(Error::new(Code::Interrupted, "the caller has gone"));
+        let mut remover = Remover {
+            client: &other.with_cancellation(&cancellation),
+            purge: false,
+            on_failure: &|_| {},
+            failed: 0,
+            markers: 0,
+        };
+        let error = remover.empty(path("/d")).await.unwrap_err();
+        assert_eq!(error.code, Code::Interrupted);
+        other
+            .fs()
+            .stat_without_ranges(path("/d/sub"))
+            .await
+            .unwrap();
+    }
+}
