@@ -47,15 +47,23 @@ finish_sources() {
     [ "$status" = 0 ] || exit "$status"
 }
 
+# Reuses the crates that clippy has checked. That needs the variables that `cargo clippy` sets, and
+# --examples, which gives the dependencies the same features.
+check_rustdoc() {
+    RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver \
+        CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ RUSTDOCFLAGS=-Dwarnings \
+        cargo doc --locked --profile ci --workspace --no-deps --document-private-items --lib --examples
+}
+
 # In the background, so that the downloads overlap with compiling.
 check_sources &>"$work/sources.log" &
 sources_job=$!
 
 step cargo fmt --all --check
-step cargo clippy --locked --profile ci --workspace --all-targets -- -D warnings
+step cargo clippy --locked --profile ci --workspace --all-targets -- -Dwarnings
 finish_sources
 step tests/faults/planted.sh --check
-RUSTDOCFLAGS="-D warnings" step cargo doc --locked --profile ci --workspace --no-deps --document-private-items --lib
+step check_rustdoc
 # Many tests of real clusters spend their time waiting for timeouts, so run more tests than cores.
 step nextest --test-threads $(($(nproc) + 4)) --filterset "not (test(slow::) | $(scripts/test.sh --filterset))"
 step cargo test --locked --profile ci --workspace --doc

@@ -22,7 +22,7 @@ const IDLE: Duration = Duration::from_millis(1);
 /// A timer that is postponed by more than this is recreated instead of reset.
 const TIMER_POSTPONE_MAX: Duration = Duration::from_millis(5);
 
-/// The tokio runtime with [`YieldingTask`] tasks and a custom UDP socket.
+/// The tokio runtime with `YieldingTask` tasks and a custom UDP socket.
 #[derive(Debug)]
 pub struct YieldingRuntime(Handle);
 
