@@ -371,9 +371,12 @@ pub fn tree(dir: &Path) -> std::collections::BTreeMap<PathBuf, Vec<u8>> {
 #[track_caller]
 #[allow(clippy::disallowed_methods)] // the tests' own deadline
 pub fn until(within: Duration, what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + within;
+    let started = Instant::now();
     while !holds() {
-        assert!(Instant::now() < deadline, "not within {within:?}: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        let waited = started.elapsed();
+        assert!(waited < within, "not within {within:?}: {what}");
+        // Most conditions start a process, which takes processor time from the nodes.
+        let pause = waited / 2;
+        std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_millis(500)));
     }
 }

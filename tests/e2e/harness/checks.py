@@ -7,12 +7,16 @@ import time
 MIB = 1 << 20
 
 
-def until(condition, what, seconds=60, interval=0.05):
-    """Polls until `condition()` is true and returns its value. Fails after `seconds`."""
-    deadline = time.monotonic() + seconds
+def until(condition, what, seconds=60, interval=None):
+    """Polls until `condition()` is true and returns its value. Fails after `seconds`.
+
+    Without `interval` the pauses grow, because most conditions take processor time from the nodes.
+    """
+    started = time.monotonic()
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
-        time.sleep(interval)
+        waited = time.monotonic() - started
+        assert waited < seconds, f"not within {seconds} s: {what}"
+        time.sleep(min(0.05 + waited / 4, 0.5) if interval is None else interval)
     return value
 
 
