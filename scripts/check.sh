@@ -39,14 +39,6 @@ check_sources() {
     step benches/run.py --check
 }
 
-# Waits for `check_sources`, and prints its output.
-finish_sources() {
-    local status=0
-    wait "$sources_job" || status=$?
-    cat "$work/sources.log"
-    [ "$status" = 0 ] || exit "$status"
-}
-
 # Reuses the crates that clippy has checked. That needs the variables that `cargo clippy` sets, and
 # --examples, which gives the dependencies the same features.
 check_rustdoc() {
@@ -55,21 +47,25 @@ check_rustdoc() {
         cargo doc --locked --profile ci --workspace --no-deps --document-private-items --lib --examples
 }
 
-# In the background, so that the downloads overlap with compiling.
-check_sources &>"$work/sources.log" &
-sources_job=$!
+check_patches_and_rustdoc() {
+    step tests/faults/planted.sh --check
+    step check_rustdoc
+}
 
+# The downloads overlap with compiling.
+start_job check_sources
 step cargo fmt --all --check
 step cargo clippy --locked --profile ci --workspace --all-targets -- -Dwarnings
-finish_sources
-step tests/faults/planted.sh --check
-step check_rustdoc
+finish_job
 # Many tests of real clusters spend their time waiting for timeouts, so run more tests than cores.
 step nextest --test-threads $(($(nproc) + 4)) --filterset "not (test(slow::) | $(scripts/test.sh --filterset))"
 step cargo test --locked --profile ci --workspace --doc
 # Adds the Python extension. Naming a test gives the dependencies the features that they were built with.
 step cargo build --locked --profile ci --workspace --lib --test tidy
 export PYTHON_EXTENSION=${CARGO_TARGET_DIR:-target}/ci/libdfs_python.so
+# Neither these checks nor the end-to-end tests keep all cores busy.
+start_job check_patches_and_rustdoc
 # The integration tests have built this binary. Each of the three workers has one shared cluster.
 DFS=${CARGO_TARGET_DIR:-target}/ci/dfs step tests/e2e/run.sh --quick -q -n 3 --dist loadfile --no-loadscope-reorder
+finish_job
 report_skips

@@ -73,6 +73,20 @@ step() {
     echo "== done in $((SECONDS - started)) s"
 }
 
+# start_job COMMAND...: runs the command in the background until `finish_job`. Needs $work.
+start_job() {
+    "$@" &>"$work/job.log" &
+    job_pid=$!
+}
+
+# Waits for that command and prints its output. Exits if it has failed.
+finish_job() {
+    local status=0
+    wait "$job_pid" || status=$?
+    cat "$work/job.log"
+    [ "$status" = 0 ] || exit "$status"
+}
+
 # nextest OPTION...: runs Rust tests. One that this machine cannot run prints `SKIPPED: REASON` and passes.
 nextest() {
     need_nextest

@@ -47,7 +47,12 @@ for name in "${INTEGRATION_TESTS[@]}"; do
     [[ $known == *"$name"* ]] || fail "no integration test matches $name"
 done
 
+# This test is the longest, and uses only one core.
+simulation=a_cluster_keeps_its_invariants_under_faults
+create_work_dir
+start_job step cargo_test --quiet --lib -- "$simulation"
+step cargo_test --quiet --lib -- --skip="$simulation" "${OMITTED_UNIT_TESTS[@]/#/--skip=}"
 step cargo_test --quiet --test tidy
-step cargo_test --quiet --lib -- "${OMITTED_UNIT_TESTS[@]/#/--skip=}"
 step cargo_test --quiet --test integration -- --skip=slow:: "${INTEGRATION_TESTS[@]}"
+finish_job
 echo "== the basic tests passed in $SECONDS s"
