@@ -86,7 +86,9 @@ def lines(cluster, *args):
     return cluster.dfs(*args).stdout.decode().splitlines()
 
 
-@pytest.mark.parametrize("script", SCRIPTS)
+@pytest.mark.parametrize(
+    "script", [name if name == "names" else pytest.param(name, marks=pytest.mark.slow) for name in SCRIPTS]
+)
 def test_verbs_give_the_same_results_as_on_a_plain_directory(new_cluster, tmp_path, script):
     cluster = new_cluster(nodes=1)
     bob = cluster.login("bob")

@@ -84,25 +84,30 @@ fn the_death_and_return_of_the_root_leader_are_each_logged_and_stored_once() {
     );
 }
 
-#[test]
-fn a_lost_quorum_is_logged_by_each_survivor_and_stored_once() {
-    let mut cluster = Cluster::start_with(5, &[("DFS_LOG_FORMAT", "json")]);
-    until_event(&cluster, ("log_started", ""), true);
-    let lost = ("no_quorum", "shard 0");
-    let regained = ("no_quorum_cleared", "shard 0");
-    let logged = |cluster: &Cluster, node| count(&json_lines(&cluster.log(node)), "event", lost);
-    (0..3).for_each(|node| cluster.kill(node));
-    until(HEALTHY_WITHIN, "both survivors log the loss", || {
-        logged(&cluster, 3) > 0 && logged(&cluster, 4) > 0
-    });
-    until_event(&cluster, lost, false);
-    let note = cluster.dfs(&["events"]).stderr;
-    assert!(note.contains("these are the events that node"), "{note}");
+mod slow {
+    use super::*;
 
-    cluster.run_all(&[0, 1, 2]);
-    let stored = until_event(&cluster, regained, true);
-    for event in [lost, regained] {
-        assert_eq!(count(&stored, "code", event), 1, "{stored:#?}");
+    #[test]
+    fn a_lost_quorum_is_logged_by_each_survivor_and_stored_once() {
+        let mut cluster = Cluster::start_with(5, &[("DFS_LOG_FORMAT", "json")]);
+        until_event(&cluster, ("log_started", ""), true);
+        let lost = ("no_quorum", "shard 0");
+        let regained = ("no_quorum_cleared", "shard 0");
+        let logged =
+            |cluster: &Cluster, node| count(&json_lines(&cluster.log(node)), "event", lost);
+        (0..3).for_each(|node| cluster.kill(node));
+        until(HEALTHY_WITHIN, "both survivors log the loss", || {
+            logged(&cluster, 3) > 0 && logged(&cluster, 4) > 0
+        });
+        until_event(&cluster, lost, false);
+        let note = cluster.dfs(&["events"]).stderr;
+        assert!(note.contains("these are the events that node"), "{note}");
+
+        cluster.run_all(&[0, 1, 2]);
+        let stored = until_event(&cluster, regained, true);
+        for event in [lost, regained] {
+            assert_eq!(count(&stored, "code", event), 1, "{stored:#?}");
+        }
+        assert_eq!([logged(&cluster, 3), logged(&cluster, 4)], [1, 1]);
     }
-    assert_eq!([logged(&cluster, 3), logged(&cluster, 4)], [1, 1]);
 }

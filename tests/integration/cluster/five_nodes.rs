@@ -82,74 +82,6 @@ fn the_leader_and_another_node_may_fail_together() {
     assert_survives(&mut cluster, [leader, (leader + 1) % 5]);
 }
 
-/// With two acknowledged copies, the chunks of the node that was down and the two that are lost
-/// would be on no node.
-#[test]
-fn what_was_acknowledged_while_an_owner_was_down_survives_two_other_losses() {
-    let mut cluster = Cluster::start_with(5, &SETTINGS);
-    cluster.kill(4);
-    put_tree(&cluster, "old", 0);
-    until_tolerates(&cluster, 1);
-    cluster.kill(0);
-    cluster.kill(1);
-
-    // Three of five are down: nothing can be changed.
-    cluster
-        .dfs(&["--timeout", "2s", "mkdir", "/refused"])
-        .fails(6);
-
-    cluster.run(4);
-    until(HEALTHY_WITHIN, "writes resume", || {
-        cluster.dfs(&["mkdir", "-p", "/resumed"]).status == 0
-    });
-    cluster.assert_same_tree(4, "old", "/old");
-}
-
-#[test]
-fn a_zone_of_three_may_be_lost_and_replaced() {
-    let mut cluster = Cluster::empty(&SETTINGS);
-    for zone in ["a", "a", "b", "b", "c"] {
-        join_in_zone(&mut cluster, zone);
-    }
-    cluster.until_clean();
-    put_tree(&cluster, "old", 0);
-    assert_survives(&mut cluster, [0, 1]);
-
-    for index in [0, 1] {
-        let id = cluster.members[index].id.to_string();
-        until(HEALTHY_WITHIN, "the lost node is removed", || {
-            cluster.dfs(&["node", "remove", &id, "--force"]).status == 0
-        });
-    }
-    until_voters(&cluster, 3);
-    for _ in 0..2 {
-        join_in_zone(&mut cluster, "a");
-    }
-    cluster.until_clean();
-    until_tolerates(&cluster, 2);
-    cluster.dfs(&["fsck"]).ok();
-}
-
-#[test]
-fn groups_keep_three_voters_if_a_zone_would_have_three_of_five() {
-    let mut cluster = Cluster::empty(&SETTINGS);
-    for zone in ["a", "a", "a", "b", "c"] {
-        join_in_zone(&mut cluster, zone);
-    }
-    cluster.until_clean();
-    until_voters(&cluster, 3);
-    until_tolerates(&cluster, 1);
-    let notes = cluster.status()["notes"].to_string();
-    assert!(
-        notes.contains("three of five would be in one zone"),
-        "{notes}"
-    );
-    put_tree(&cluster, "old", 0);
-    (0..3).for_each(|index| cluster.kill(index));
-    put_tree(&cluster, "new", 100);
-    cluster.assert_same_tree(3, "old", "/old");
-}
-
 #[test]
 fn max_failures_applies_once_all_nodes_have_it() {
     let mut cluster = Cluster::start_with(5, &[("DFS_MAX_FAILURES", "1")]);
@@ -174,5 +106,73 @@ mod slow {
                 assert_survives(&mut cluster, [first, second]);
             }
         }
+    }
+
+    #[test]
+    fn a_zone_of_three_may_be_lost_and_replaced() {
+        let mut cluster = Cluster::empty(&SETTINGS);
+        for zone in ["a", "a", "b", "b", "c"] {
+            join_in_zone(&mut cluster, zone);
+        }
+        cluster.until_clean();
+        put_tree(&cluster, "old", 0);
+        assert_survives(&mut cluster, [0, 1]);
+
+        for index in [0, 1] {
+            let id = cluster.members[index].id.to_string();
+            until(HEALTHY_WITHIN, "the lost node is removed", || {
+                cluster.dfs(&["node", "remove", &id, "--force"]).status == 0
+            });
+        }
+        until_voters(&cluster, 3);
+        for _ in 0..2 {
+            join_in_zone(&mut cluster, "a");
+        }
+        cluster.until_clean();
+        until_tolerates(&cluster, 2);
+        cluster.dfs(&["fsck"]).ok();
+    }
+
+    /// With two acknowledged copies, the chunks of the node that was down and the two that are lost
+    /// would be on no node.
+    #[test]
+    fn what_was_acknowledged_while_an_owner_was_down_survives_two_other_losses() {
+        let mut cluster = Cluster::start_with(5, &SETTINGS);
+        cluster.kill(4);
+        put_tree(&cluster, "old", 0);
+        until_tolerates(&cluster, 1);
+        cluster.kill(0);
+        cluster.kill(1);
+
+        // Three of five are down: nothing can be changed.
+        cluster
+            .dfs(&["--timeout", "2s", "mkdir", "/refused"])
+            .fails(6);
+
+        cluster.run(4);
+        until(HEALTHY_WITHIN, "writes resume", || {
+            cluster.dfs(&["mkdir", "-p", "/resumed"]).status == 0
+        });
+        cluster.assert_same_tree(4, "old", "/old");
+    }
+
+    #[test]
+    fn groups_keep_three_voters_if_a_zone_would_have_three_of_five() {
+        let mut cluster = Cluster::empty(&SETTINGS);
+        for zone in ["a", "a", "a", "b", "c"] {
+            join_in_zone(&mut cluster, zone);
+        }
+        cluster.until_clean();
+        until_voters(&cluster, 3);
+        until_tolerates(&cluster, 1);
+        let notes = cluster.status()["notes"].to_string();
+        assert!(
+            notes.contains("three of five would be in one zone"),
+            "{notes}"
+        );
+        put_tree(&cluster, "old", 0);
+        (0..3).for_each(|index| cluster.kill(index));
+        put_tree(&cluster, "new", 100);
+        cluster.assert_same_tree(3, "old", "/old");
     }
 }

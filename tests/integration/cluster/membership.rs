@@ -359,42 +359,6 @@ fn a_clone_supersedes_an_original_that_is_paused() {
     cluster.dfs(&["fsck"]).ok();
 }
 
-#[test]
-fn a_dead_nodes_data_is_re_replicated_to_a_new_node() {
-    let mut cluster = Cluster::start(3);
-    put_tree(&cluster);
-    cluster.join();
-    cluster.until_health("green", MOVED_WITHIN);
-    let dead = cluster.leader(1);
-    cluster.kill(dead);
-    // The node counts as offline after 30 s. Then its chunks and replicas are re-created.
-    until(MOVED_WITHIN, "three copies without the dead node", || {
-        let status = cluster.status();
-        let offline = status["nodes"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .any(|node| node["state"] == "offline" && node["node"] == cluster.members[dead].id);
-        let replicas = status["shards"].as_array().unwrap().iter().all(|shard| {
-            let replicas = shard["replicas"].as_array().unwrap();
-            replicas.len() == 3 && !replicas.contains(&cluster.members[dead].id.into())
-        });
-        offline && replicas && is_fully_replicated(&cluster, 3)
-    });
-    let alive: Vec<_> = (0..4).filter(|index| *index != dead).collect();
-    for reader in &alive {
-        cluster.assert_same_tree(*reader, "tree", "/t");
-    }
-    cluster.dfs(&["fsck"]).ok();
-    // The cluster now tolerates one more failure.
-    cluster.kill(alive[0]);
-    cluster.assert_same_tree(alive[1], "tree", "/t");
-    cluster.run(alive[0]);
-    cluster.run(dead);
-    cluster.until_health("green", MOVED_WITHIN);
-    cluster.dfs(&["fsck"]).ok();
-}
-
 /// A writer and a reader that run while nodes join and leave. Both panic on any error.
 struct Workload {
     dir: PathBuf,
@@ -600,5 +564,40 @@ mod slow {
         }
         cluster.dfs(&["fsck"]).ok();
         eprintln!("written: {:?}, read: {:?}", work.written, work.read);
+    }
+
+    #[test]
+    fn a_dead_nodes_data_is_re_replicated_to_a_new_node() {
+        let mut cluster = Cluster::start(3);
+        put_tree(&cluster);
+        cluster.join();
+        cluster.until_health("green", MOVED_WITHIN);
+        let dead = cluster.leader(1);
+        cluster.kill(dead);
+        // The node counts as offline after 30 s. Then its chunks and replicas are re-created.
+        until(MOVED_WITHIN, "three copies without the dead node", || {
+            let status = cluster.status();
+            let offline =
+                status["nodes"].as_array().unwrap().iter().any(|node| {
+                    node["state"] == "offline" && node["node"] == cluster.members[dead].id
+                });
+            let replicas = status["shards"].as_array().unwrap().iter().all(|shard| {
+                let replicas = shard["replicas"].as_array().unwrap();
+                replicas.len() == 3 && !replicas.contains(&cluster.members[dead].id.into())
+            });
+            offline && replicas && is_fully_replicated(&cluster, 3)
+        });
+        let alive: Vec<_> = (0..4).filter(|index| *index != dead).collect();
+        for reader in &alive {
+            cluster.assert_same_tree(*reader, "tree", "/t");
+        }
+        cluster.dfs(&["fsck"]).ok();
+        // The cluster now tolerates one more failure.
+        cluster.kill(alive[0]);
+        cluster.assert_same_tree(alive[1], "tree", "/t");
+        cluster.run(alive[0]);
+        cluster.run(dead);
+        cluster.until_health("green", MOVED_WITHIN);
+        cluster.dfs(&["fsck"]).ok();
     }
 }

@@ -29,57 +29,6 @@ fn shards(cluster: &Cluster) -> Vec<String> {
     shards.iter().map(prefix).collect()
 }
 
-#[test]
-fn a_split_leaves_the_tree_unchanged_through_every_node() {
-    let mut cluster = Cluster::start(3);
-    put_tree(&cluster);
-    let du = |cluster: &Cluster| cluster.dfs(&["du", "/", "/a", "/a/b"]).ok();
-    let before = du(&cluster);
-    let listed = cluster.dfs(&["ls", "-R", "/"]).ok();
-    for at in ["/a", "/a/b"] {
-        cluster.dfs(&["shard", "split", at]).ok();
-        for index in 0..3 {
-            cluster.assert_same_tree(index, "a", "/a");
-        }
-        assert_eq!(du(&cluster), before, "after {at}");
-        assert_eq!(cluster.dfs(&["ls", "-R", "/"]).ok(), listed);
-    }
-    until(HEALTHY_WITHIN, "all shards are listed", || {
-        shards(&cluster) == ["/", "/a", "/a/b"]
-    });
-    // Operate on paths at, above and below the shard boundaries.
-    let data = bytes(1, 300_000);
-    let other = bytes(2, 300_000);
-    cluster.write("new", &data);
-    for at in ["/a/new", "/a/b/new", "/new"] {
-        cluster.dfs(&["put", "-q", "new", at]).ok();
-        assert_eq!(cluster.dfs(&["put", "new", at]).status, 4);
-        cluster.write("other", &other);
-        cluster.dfs(&["put", "-q", "--overwrite", "other", at]).ok();
-        cluster.dfs(&["get", "-q", "-f", at, "back"]).ok();
-        assert!(std::fs::read(cluster.path("back")).unwrap() == other);
-        let moved = format!("{at}.moved");
-        cluster.dfs(&["mv", at, &moved]).ok();
-        cluster.dfs(&["rm", &moved]).ok();
-        cluster.dfs(&["undelete", &moved]).ok();
-        cluster.dfs(&["rm", &moved]).ok();
-    }
-    cluster.dfs(&["chmod", "700", "/a", "/a/b"]).ok();
-    for above in ["/", "/a"] {
-        let ls = cluster.dfs(&["ls", "-l", above]).ok();
-        assert_eq!(ls.matches("drwx------").count(), 1, "{ls}");
-    }
-    cluster.dfs(&["mkdir", "-p", "/a/b/x/y", "/z", "/a/b"]).ok();
-    cluster.dfs(&["rm", "-r", "/a/b/x", "/z"]).ok();
-    // Data in a child shard survives a restart like any other.
-    for index in 0..3 {
-        cluster.kill(index);
-    }
-    cluster.run_all(&[0, 1, 2]);
-    cluster.assert_same_tree(1, "a", "/a");
-    assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
-}
-
 /// No request of the command goes to the leader, not even the first.
 #[test]
 fn a_stale_recursive_get_is_served_by_any_replica() {
@@ -147,58 +96,6 @@ fn an_invalid_split_reports_the_cause_and_changes_nothing() {
 }
 
 #[test]
-fn a_shard_merges_back_into_its_parent() {
-    let mut cluster = Cluster::start(3);
-    for file in 0..1_300 {
-        cluster.write(&format!("a/many/d{}/f{file}", file % 7), &bytes(file, 20));
-    }
-    put_tree(&cluster);
-    for at in ["/a", "/a/b"] {
-        cluster.dfs(&["shard", "split", at]).ok();
-    }
-    // Old versions and removed files must survive the merge.
-    cluster.write("a/b/c/f", b"newer");
-    cluster
-        .dfs(&["put", "-q", "--overwrite", "a/b/c/f", "/a/b/c/f"])
-        .ok();
-    cluster.dfs(&["rm", "/a/b/f1"]).ok();
-    for (at, status, why) in [
-        ("/a", 4, "other shards are attached to it"),
-        ("/", 4, "no parent to merge into"),
-        ("/a/b/c", 3, "no shard begins here"),
-        ("/a/f1", 3, "no shard begins here"),
-        ("/a/nothing", 3, "no such"),
-        ("a", 2, "not absolute"),
-    ] {
-        let rejected = cluster.dfs(&["shard", "merge", at]);
-        assert_eq!(rejected.status, status, "{at}: {}", rejected.stderr);
-        assert!(rejected.stderr.contains(why), "{at}: {}", rejected.stderr);
-    }
-    let mut writing = cluster.command(&["put", "-q", "-r", "a/many", "/a/again"]);
-    let mut writing = writing.spawn().unwrap();
-    cluster.dfs(&["shard", "merge", "/a/b"]).ok();
-    assert!(writing.wait().unwrap().success());
-    cluster.dfs(&["shard", "merge", "/a"]).ok();
-    until(HEALTHY_WITHIN, "all shards are listed", || {
-        let mut reported = shards(&cluster);
-        reported.retain(|prefix| prefix != "(removed)");
-        reported == ["/"]
-    });
-    cluster.dfs(&["undelete", "/a/b/f1"]).ok();
-    cluster.dfs(&["rm", "-r", "/a/again"]).ok();
-    (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/a"));
-    (0..3).for_each(|index| cluster.kill(index));
-    cluster.run_all(&[0, 1, 2]);
-    cluster.assert_same_tree(0, "a", "/a");
-    let old = cluster.dfs(&["cat", "--version", "1", "/a/b/c/f"]).ok();
-    assert_eq!(old, "deep");
-    assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
-    // The directory can be split again.
-    cluster.dfs(&["shard", "split", "/a/b"]).ok();
-    cluster.assert_same_tree(1, "a", "/a");
-}
-
-#[test]
 fn every_node_lists_a_shard_as_soon_as_its_split_is_acknowledged() {
     let cluster = Cluster::start(3);
     for round in 0..6 {
@@ -254,55 +151,6 @@ fn leadership_transfers_to_each_node_and_survives_its_death() {
 }
 
 #[test]
-fn files_and_small_directories_move_between_shards() {
-    let cluster = Cluster::start(3);
-    put_tree(&cluster);
-    cluster.write("new", &bytes(9, 400_000));
-    cluster
-        .dfs(&["put", "-q", "--overwrite", "new", "/a/f2"])
-        .ok();
-    cluster.dfs(&["rm", "/a/b/f1"]).ok();
-    for at in ["/a", "/c", "/c/d"] {
-        cluster.dfs(&["mkdir", "-p", at]).ok();
-    }
-    cluster.dfs(&["shard", "split", "/a"]).ok();
-    cluster.dfs(&["shard", "split", "/c"]).ok();
-    // Each entry moves together with its old versions and removed entries.
-    for (from, to) in [("/a/f2", "/c/d/f2"), ("/a/b", "/c/b"), ("/a/f3", "/f3")] {
-        cluster.dfs(&["mv", from, to]).ok();
-        assert_eq!(cluster.dfs(&["stat", from]).status, 3, "{from}");
-    }
-    assert_eq!(
-        cluster.dfs(&["versions", "/c/d/f2"]).ok().lines().count(),
-        2
-    );
-    cluster.dfs(&["undelete", "/c/b/f1"]).ok();
-    cluster.assert_same_tree(0, "a/b", "/c/b");
-    cluster.dfs(&["get", "-q", "/f3", "back"]).ok();
-    assert!(
-        std::fs::read(cluster.path("back")).unwrap()
-            == std::fs::read(cluster.path("a/f3")).unwrap()
-    );
-    // The rules are the same as within a shard: a file is replaced only with `--overwrite`, and
-    // never by a directory.
-    for (args, status) in [
-        (&["mv", "/a/f1", "/f3"][..], 4),
-        (&["mv", "/a/f1", "/c/b/c/f/x"], 4),
-        (&["mv", "/a/f1", "/c/none/x"], 3),
-        (&["mv", "/a/none", "/c/x"], 3),
-        (&["mv", "--overwrite", "/c/b", "/a/f1"], 4),
-        (&["mv", "--overwrite", "/a/f1", "/f3"], 0),
-        (&["mv", "/c/b", "/a/b"], 0),
-    ] {
-        let done = cluster.dfs(args);
-        assert_eq!(done.status, status, "{args:?}: {}", done.stderr);
-    }
-    cluster.assert_same_tree(2, "a/b", "/a/b");
-    cluster.until_health("green", HEALTHY_WITHIN);
-    cluster.dfs(&["fsck"]).ok();
-}
-
-#[test]
 fn files_and_trees_are_copied_across_shards() {
     let cluster = Cluster::start(3);
     put_tree(&cluster);
@@ -328,57 +176,6 @@ fn files_and_trees_are_copied_across_shards() {
     assert_eq!(cluster.dfs(&["cp", "/a/none", "/z/none"]).status, 3);
     cluster.dfs(&["cp", "-r", "/a", "/z/copy"]).ok();
     cluster.assert_same_tree(1, "a", "/z/copy");
-    cluster.dfs(&["fsck"]).ok();
-}
-
-/// Files move in a circle through three shards while each node is killed in turn. Each file must
-/// exist exactly once.
-#[test]
-fn cross_shard_renames_stay_atomic_while_nodes_die() {
-    let mut cluster = Cluster::start(3);
-    for at in ["/a", "/b", "/c"] {
-        cluster.dfs(&["mkdir", at]).ok();
-        cluster.dfs(&["shard", "split", at]).ok();
-    }
-    let files: Vec<String> = (0..4).map(|number| format!("f{number}")).collect();
-    for file in &files {
-        cluster.write(file, file.as_bytes());
-        cluster
-            .dfs(&["put", "-q", file, &format!("/a/{file}")])
-            .ok();
-    }
-    let home = cluster.path("");
-    let all: Vec<_> = cluster.members.iter().map(|m| m.address.clone()).collect();
-    let all = all.join(",");
-    let moving = files.clone().into_iter().map(|file| {
-        let home = home.clone();
-        let all = all.clone();
-        std::thread::spawn(move || {
-            let round = ["/a", "/b", "/c"];
-            for step in 0..24 {
-                let from = format!("{}/{file}", round[step % 3]);
-                let to = format!("{}/{file}", round[(step + 1) % 3]);
-                let mut mv = command_in(&home, &["mv", &from, &to]);
-                let done = mv.env("DFS_CLUSTER", &all).output().unwrap();
-                let stderr = String::from_utf8_lossy(&done.stderr);
-                assert!(done.status.success(), "{from} to {to}: {stderr}");
-            }
-        })
-    });
-    let moving: Vec<_> = moving.collect();
-    for index in 0..3 {
-        cluster.kill(index);
-        cluster.run(index);
-        cluster.until_health("green", HEALTHY_WITHIN);
-    }
-    for one in moving {
-        one.join().unwrap();
-    }
-    let shown = cluster.dfs(&["ls", "-R", "/"]).ok();
-    for file in &files {
-        assert_eq!(shown.matches(&file[..]).count(), 1, "{shown}");
-        assert_eq!(cluster.dfs(&["cat", &format!("/a/{file}")]).ok(), *file);
-    }
     cluster.dfs(&["fsck"]).ok();
 }
 
@@ -568,33 +365,6 @@ fn a_batch_commits_on_all_shards_or_on_none() {
     cluster.dfs(&["fsck"]).ok();
 }
 
-#[test]
-fn a_batch_over_too_many_shards_is_rejected_unless_already_applied() {
-    let cluster = Cluster::start(1);
-    let dirs: Vec<String> = (1..=65).map(|at| format!("/d{at}")).collect();
-    let batch = |name: &str| {
-        let line = |dir| format!("{{\"op\":\"mkdir\",\"path\":\"{dir}/{name}\"}}\n");
-        cluster.write(name, dirs.iter().map(line).collect::<String>().as_bytes());
-        cluster.dfs(&["batch", "--op-id", name, name])
-    };
-    for dir in &dirs {
-        cluster.dfs(&["mkdir", dir]).ok();
-    }
-    // The last two share the shard of `/`.
-    for dir in &dirs[..63] {
-        cluster.dfs(&["shard", "split", dir]).ok();
-    }
-    batch("early").ok();
-    cluster.dfs(&["shard", "split", &dirs[63]]).ok();
-    let stderr = batch("late").fails(2);
-    assert!(
-        stderr.contains("65 shards in one batch") && stderr.contains("split it into several"),
-        "{stderr}"
-    );
-    assert!(!cluster.dfs(&["ls", "-R", "/"]).ok().contains("late"));
-    batch("early").ok();
-}
-
 /// Batches write the same counter to two files in two shards while each node is killed in turn. A
 /// reader that alternates between the files must never see the counter decrease.
 #[test]
@@ -680,18 +450,6 @@ fn a_large_shard_is_split_automatically() {
         shards(&cluster) == ["/", "/a/b"]
     });
     (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/a"));
-}
-
-#[test]
-fn a_hot_directory_is_split_into_its_own_shard() {
-    let cluster = Cluster::start_with(3, &[("DFS_SPLIT_RATE", "2")]);
-    put_tree(&cluster);
-    cluster.dfs(&["mkdir", "-p", "/cold/d"]).ok();
-    until(HEALTHY_WITHIN, "the hot directory is split off", || {
-        (0..50).for_each(|_| drop(cluster.dfs(&["stat", "/a/b/f1"]).ok()));
-        shards(&cluster) == ["/", "/a/b"]
-    });
-    cluster.assert_same_tree(0, "a", "/a");
 }
 
 #[test]
@@ -1068,5 +826,247 @@ mod slow {
         cluster.until_health("green", HEALTHY_WITHIN);
         let fsck = cluster.dfs(&["fsck", "/"]).ok();
         assert!(fsck.starts_with("checked"), "{fsck}");
+    }
+
+    #[test]
+    fn a_hot_directory_is_split_into_its_own_shard() {
+        let cluster = Cluster::start_with(3, &[("DFS_SPLIT_RATE", "2")]);
+        put_tree(&cluster);
+        cluster.dfs(&["mkdir", "-p", "/cold/d"]).ok();
+        until(HEALTHY_WITHIN, "the hot directory is split off", || {
+            (0..50).for_each(|_| drop(cluster.dfs(&["stat", "/a/b/f1"]).ok()));
+            shards(&cluster) == ["/", "/a/b"]
+        });
+        cluster.assert_same_tree(0, "a", "/a");
+    }
+
+    #[test]
+    fn a_shard_merges_back_into_its_parent() {
+        let mut cluster = Cluster::start(3);
+        for file in 0..1_300 {
+            cluster.write(&format!("a/many/d{}/f{file}", file % 7), &bytes(file, 20));
+        }
+        put_tree(&cluster);
+        for at in ["/a", "/a/b"] {
+            cluster.dfs(&["shard", "split", at]).ok();
+        }
+        // Old versions and removed files must survive the merge.
+        cluster.write("a/b/c/f", b"newer");
+        cluster
+            .dfs(&["put", "-q", "--overwrite", "a/b/c/f", "/a/b/c/f"])
+            .ok();
+        cluster.dfs(&["rm", "/a/b/f1"]).ok();
+        for (at, status, why) in [
+            ("/a", 4, "other shards are attached to it"),
+            ("/", 4, "no parent to merge into"),
+            ("/a/b/c", 3, "no shard begins here"),
+            ("/a/f1", 3, "no shard begins here"),
+            ("/a/nothing", 3, "no such"),
+            ("a", 2, "not absolute"),
+        ] {
+            let rejected = cluster.dfs(&["shard", "merge", at]);
+            assert_eq!(rejected.status, status, "{at}: {}", rejected.stderr);
+            assert!(rejected.stderr.contains(why), "{at}: {}", rejected.stderr);
+        }
+        let mut writing = cluster.command(&["put", "-q", "-r", "a/many", "/a/again"]);
+        let mut writing = writing.spawn().unwrap();
+        cluster.dfs(&["shard", "merge", "/a/b"]).ok();
+        assert!(writing.wait().unwrap().success());
+        cluster.dfs(&["shard", "merge", "/a"]).ok();
+        until(HEALTHY_WITHIN, "all shards are listed", || {
+            let mut reported = shards(&cluster);
+            reported.retain(|prefix| prefix != "(removed)");
+            reported == ["/"]
+        });
+        cluster.dfs(&["undelete", "/a/b/f1"]).ok();
+        cluster.dfs(&["rm", "-r", "/a/again"]).ok();
+        (0..3).for_each(|index| cluster.assert_same_tree(index, "a", "/a"));
+        (0..3).for_each(|index| cluster.kill(index));
+        cluster.run_all(&[0, 1, 2]);
+        cluster.assert_same_tree(0, "a", "/a");
+        let old = cluster.dfs(&["cat", "--version", "1", "/a/b/c/f"]).ok();
+        assert_eq!(old, "deep");
+        assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
+        // The directory can be split again.
+        cluster.dfs(&["shard", "split", "/a/b"]).ok();
+        cluster.assert_same_tree(1, "a", "/a");
+    }
+
+    #[test]
+    fn a_split_leaves_the_tree_unchanged_through_every_node() {
+        let mut cluster = Cluster::start(3);
+        put_tree(&cluster);
+        let du = |cluster: &Cluster| cluster.dfs(&["du", "/", "/a", "/a/b"]).ok();
+        let before = du(&cluster);
+        let listed = cluster.dfs(&["ls", "-R", "/"]).ok();
+        for at in ["/a", "/a/b"] {
+            cluster.dfs(&["shard", "split", at]).ok();
+            for index in 0..3 {
+                cluster.assert_same_tree(index, "a", "/a");
+            }
+            assert_eq!(du(&cluster), before, "after {at}");
+            assert_eq!(cluster.dfs(&["ls", "-R", "/"]).ok(), listed);
+        }
+        until(HEALTHY_WITHIN, "all shards are listed", || {
+            shards(&cluster) == ["/", "/a", "/a/b"]
+        });
+        // Operate on paths at, above and below the shard boundaries.
+        let data = bytes(1, 300_000);
+        let other = bytes(2, 300_000);
+        cluster.write("new", &data);
+        for at in ["/a/new", "/a/b/new", "/new"] {
+            cluster.dfs(&["put", "-q", "new", at]).ok();
+            assert_eq!(cluster.dfs(&["put", "new", at]).status, 4);
+            cluster.write("other", &other);
+            cluster.dfs(&["put", "-q", "--overwrite", "other", at]).ok();
+            cluster.dfs(&["get", "-q", "-f", at, "back"]).ok();
+            assert!(std::fs::read(cluster.path("back")).unwrap() == other);
+            let moved = format!("{at}.moved");
+            cluster.dfs(&["mv", at, &moved]).ok();
+            cluster.dfs(&["rm", &moved]).ok();
+            cluster.dfs(&["undelete", &moved]).ok();
+            cluster.dfs(&["rm", &moved]).ok();
+        }
+        cluster.dfs(&["chmod", "700", "/a", "/a/b"]).ok();
+        for above in ["/", "/a"] {
+            let ls = cluster.dfs(&["ls", "-l", above]).ok();
+            assert_eq!(ls.matches("drwx------").count(), 1, "{ls}");
+        }
+        cluster.dfs(&["mkdir", "-p", "/a/b/x/y", "/z", "/a/b"]).ok();
+        cluster.dfs(&["rm", "-r", "/a/b/x", "/z"]).ok();
+        // Data in a child shard survives a restart like any other.
+        for index in 0..3 {
+            cluster.kill(index);
+        }
+        cluster.run_all(&[0, 1, 2]);
+        cluster.assert_same_tree(1, "a", "/a");
+        assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
+    }
+
+    #[test]
+    fn a_batch_over_too_many_shards_is_rejected_unless_already_applied() {
+        let cluster = Cluster::start(1);
+        let dirs: Vec<String> = (1..=65).map(|at| format!("/d{at}")).collect();
+        let batch = |name: &str| {
+            let line = |dir| format!("{{\"op\":\"mkdir\",\"path\":\"{dir}/{name}\"}}\n");
+            cluster.write(name, dirs.iter().map(line).collect::<String>().as_bytes());
+            cluster.dfs(&["batch", "--op-id", name, name])
+        };
+        for dir in &dirs {
+            cluster.dfs(&["mkdir", dir]).ok();
+        }
+        // The last two share the shard of `/`.
+        for dir in &dirs[..63] {
+            cluster.dfs(&["shard", "split", dir]).ok();
+        }
+        batch("early").ok();
+        cluster.dfs(&["shard", "split", &dirs[63]]).ok();
+        let stderr = batch("late").fails(2);
+        assert!(
+            stderr.contains("65 shards in one batch") && stderr.contains("split it into several"),
+            "{stderr}"
+        );
+        assert!(!cluster.dfs(&["ls", "-R", "/"]).ok().contains("late"));
+        batch("early").ok();
+    }
+
+    /// Files move in a circle through three shards while each node is killed in turn. Each file must
+    /// exist exactly once.
+    #[test]
+    fn cross_shard_renames_stay_atomic_while_nodes_die() {
+        let mut cluster = Cluster::start(3);
+        for at in ["/a", "/b", "/c"] {
+            cluster.dfs(&["mkdir", at]).ok();
+            cluster.dfs(&["shard", "split", at]).ok();
+        }
+        let files: Vec<String> = (0..4).map(|number| format!("f{number}")).collect();
+        for file in &files {
+            cluster.write(file, file.as_bytes());
+            cluster
+                .dfs(&["put", "-q", file, &format!("/a/{file}")])
+                .ok();
+        }
+        let home = cluster.path("");
+        let all: Vec<_> = cluster.members.iter().map(|m| m.address.clone()).collect();
+        let all = all.join(",");
+        let moving = files.clone().into_iter().map(|file| {
+            let home = home.clone();
+            let all = all.clone();
+            std::thread::spawn(move || {
+                let round = ["/a", "/b", "/c"];
+                for step in 0..24 {
+                    let from = format!("{}/{file}", round[step % 3]);
+                    let to = format!("{}/{file}", round[(step + 1) % 3]);
+                    let mut mv = command_in(&home, &["mv", &from, &to]);
+                    let done = mv.env("DFS_CLUSTER", &all).output().unwrap();
+                    let stderr = String::from_utf8_lossy(&done.stderr);
+                    assert!(done.status.success(), "{from} to {to}: {stderr}");
+                }
+            })
+        });
+        let moving: Vec<_> = moving.collect();
+        for index in 0..3 {
+            cluster.kill(index);
+            cluster.run(index);
+            cluster.until_health("green", HEALTHY_WITHIN);
+        }
+        for one in moving {
+            one.join().unwrap();
+        }
+        let shown = cluster.dfs(&["ls", "-R", "/"]).ok();
+        for file in &files {
+            assert_eq!(shown.matches(&file[..]).count(), 1, "{shown}");
+            assert_eq!(cluster.dfs(&["cat", &format!("/a/{file}")]).ok(), *file);
+        }
+        cluster.dfs(&["fsck"]).ok();
+    }
+
+    #[test]
+    fn files_and_small_directories_move_between_shards() {
+        let cluster = Cluster::start(3);
+        put_tree(&cluster);
+        cluster.write("new", &bytes(9, 400_000));
+        cluster
+            .dfs(&["put", "-q", "--overwrite", "new", "/a/f2"])
+            .ok();
+        cluster.dfs(&["rm", "/a/b/f1"]).ok();
+        for at in ["/a", "/c", "/c/d"] {
+            cluster.dfs(&["mkdir", "-p", at]).ok();
+        }
+        cluster.dfs(&["shard", "split", "/a"]).ok();
+        cluster.dfs(&["shard", "split", "/c"]).ok();
+        // Each entry moves together with its old versions and removed entries.
+        for (from, to) in [("/a/f2", "/c/d/f2"), ("/a/b", "/c/b"), ("/a/f3", "/f3")] {
+            cluster.dfs(&["mv", from, to]).ok();
+            assert_eq!(cluster.dfs(&["stat", from]).status, 3, "{from}");
+        }
+        assert_eq!(
+            cluster.dfs(&["versions", "/c/d/f2"]).ok().lines().count(),
+            2
+        );
+        cluster.dfs(&["undelete", "/c/b/f1"]).ok();
+        cluster.assert_same_tree(0, "a/b", "/c/b");
+        cluster.dfs(&["get", "-q", "/f3", "back"]).ok();
+        assert!(
+            std::fs::read(cluster.path("back")).unwrap()
+                == std::fs::read(cluster.path("a/f3")).unwrap()
+        );
+        // The rules are the same as within a shard: a file is replaced only with `--overwrite`, and
+        // never by a directory.
+        for (args, status) in [
+            (&["mv", "/a/f1", "/f3"][..], 4),
+            (&["mv", "/a/f1", "/c/b/c/f/x"], 4),
+            (&["mv", "/a/f1", "/c/none/x"], 3),
+            (&["mv", "/a/none", "/c/x"], 3),
+            (&["mv", "--overwrite", "/c/b", "/a/f1"], 4),
+            (&["mv", "--overwrite", "/a/f1", "/f3"], 0),
+            (&["mv", "/c/b", "/a/b"], 0),
+        ] {
+            let done = cluster.dfs(args);
+            assert_eq!(done.status, status, "{args:?}: {}", done.stderr);
+        }
+        cluster.assert_same_tree(2, "a/b", "/a/b");
+        cluster.until_health("green", HEALTHY_WITHIN);
+        cluster.dfs(&["fsck"]).ok();
     }
 }

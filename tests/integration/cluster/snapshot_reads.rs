@@ -34,72 +34,6 @@ fn outputs(cluster: &Cluster, top: &str) -> [String; 9] {
     })
 }
 
-#[test]
-fn a_snapshot_reads_like_the_tree_of_its_moment() {
-    let mut cluster = Cluster::start(3);
-    let dirs = [
-        "early",
-        "early/deep",
-        "late",
-        "late/deep",
-        "plain",
-        "private",
-    ];
-    for (seed, dir) in (0..).zip(dirs) {
-        std::fs::create_dir_all(cluster.path(&format!("local/{dir}"))).unwrap();
-        cluster.write(&format!("local/{dir}/small"), dir.as_bytes());
-        cluster.write(&format!("local/{dir}/large"), &bytes(seed, 40_000));
-    }
-    run_all(
-        &cluster,
-        &[
-            "put -r local /top",
-            "mkdir /other",
-            "put local/plain/small /other/fixed",
-            "chmod 700 /top/private",
-            "xattr set /top/late user.x dir",
-            "xattr set /top/plain/small user.x file",
-            "policy set /top/late --keep-versions 3",
-            "shard split /top",
-            "shard split /top/early",
-            "shard split /top/early/deep",
-            "snapshot create /top s",
-        ],
-    );
-    let expected = outputs(&cluster, "/top");
-    assert_eq!(dfs(&cluster, "ls /other/.snap").ok(), "");
-    run_all(
-        &cluster,
-        &[
-            "mv /top/plain/small /top/late/moved",
-            "mv /top/plain /top/late/deep/",
-            "shard split /top/late",
-            "shard split /top/late/deep",
-            "xattr set /top/late user.x changed",
-            "policy set /top/late --keep-versions 4",
-            "shard merge /top/early/deep",
-            "mv /top/early /other/",
-            "mv /other/early/small /top/arrived",
-            "chmod 755 /top/private",
-            "rm -rf --purge /top/late /other/early",
-            "gc --now",
-            "mv /top /renamed",
-        ],
-    );
-    (0..3).for_each(|node| cluster.kill(node));
-    cluster.run_all(&[0, 1, 2]);
-    assert_eq!(outputs(&cluster, "/renamed/.snap/s"), expected);
-    copies_are_complete(&cluster);
-    changes_are_denied(&cluster);
-    another_user_gets_the_earlier_modes(&cluster);
-    cluster.until_clean();
-
-    // A stale read needs no quorum in any of its shards.
-    let stale = ["cat", "--read", "stale", "/renamed/.snap/s/late/small"];
-    (1..3).for_each(|node| cluster.kill(node));
-    assert_eq!(cluster.dfs_at(0, &stale).ok(), "late");
-}
-
 fn copies_are_complete(cluster: &Cluster) {
     run_all(
         cluster,
@@ -154,4 +88,74 @@ fn another_user_gets_the_earlier_modes(cluster: &Cluster) {
     assert_eq!(cat("private").ok(), "private");
     assert_eq!(cat(".snap/s/early/deep").ok(), "early/deep");
     cat(".snap/s/private").fails(5);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_reads_like_the_tree_of_its_moment() {
+        let mut cluster = Cluster::start(3);
+        let dirs = [
+            "early",
+            "early/deep",
+            "late",
+            "late/deep",
+            "plain",
+            "private",
+        ];
+        for (seed, dir) in (0..).zip(dirs) {
+            std::fs::create_dir_all(cluster.path(&format!("local/{dir}"))).unwrap();
+            cluster.write(&format!("local/{dir}/small"), dir.as_bytes());
+            cluster.write(&format!("local/{dir}/large"), &bytes(seed, 40_000));
+        }
+        run_all(
+            &cluster,
+            &[
+                "put -r local /top",
+                "mkdir /other",
+                "put local/plain/small /other/fixed",
+                "chmod 700 /top/private",
+                "xattr set /top/late user.x dir",
+                "xattr set /top/plain/small user.x file",
+                "policy set /top/late --keep-versions 3",
+                "shard split /top",
+                "shard split /top/early",
+                "shard split /top/early/deep",
+                "snapshot create /top s",
+            ],
+        );
+        let expected = outputs(&cluster, "/top");
+        assert_eq!(dfs(&cluster, "ls /other/.snap").ok(), "");
+        run_all(
+            &cluster,
+            &[
+                "mv /top/plain/small /top/late/moved",
+                "mv /top/plain /top/late/deep/",
+                "shard split /top/late",
+                "shard split /top/late/deep",
+                "xattr set /top/late user.x changed",
+                "policy set /top/late --keep-versions 4",
+                "shard merge /top/early/deep",
+                "mv /top/early /other/",
+                "mv /other/early/small /top/arrived",
+                "chmod 755 /top/private",
+                "rm -rf --purge /top/late /other/early",
+                "gc --now",
+                "mv /top /renamed",
+            ],
+        );
+        (0..3).for_each(|node| cluster.kill(node));
+        cluster.run_all(&[0, 1, 2]);
+        assert_eq!(outputs(&cluster, "/renamed/.snap/s"), expected);
+        copies_are_complete(&cluster);
+        changes_are_denied(&cluster);
+        another_user_gets_the_earlier_modes(&cluster);
+        cluster.until_clean();
+
+        // A stale read needs no quorum in any of its shards.
+        let stale = ["cat", "--read", "stale", "/renamed/.snap/s/late/small"];
+        (1..3).for_each(|node| cluster.kill(node));
+        assert_eq!(cluster.dfs_at(0, &stale).ok(), "late");
+    }
 }

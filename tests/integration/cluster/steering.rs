@@ -31,54 +31,6 @@ fn until_ok_to_stop(cluster: &Cluster, nodes: &str) {
 }
 
 #[test]
-fn an_operator_checks_a_stop_drains_by_name_and_shortens_the_offline_time() {
-    let mut cluster = start(&[("twin", "a"), ("twin", "b"), ("<i>", "c"), ("old", "c")]);
-    cluster.write("f", &bytes(1, 2 << 20));
-    dfs(&cluster, "put -q f /f").ok();
-    assert_eq!(dfs(&cluster, "--json node ls").json()[2]["name"], "<i>");
-    let ambiguous = dfs(&cluster, "node drain twin").fails(2);
-    assert!(ambiguous.contains("nodes 1, 2"), "{ambiguous}");
-    dfs(&cluster, "node drain none").fails(3);
-    dfs(&cluster, "node ok-to-stop --zone x").fails(3);
-
-    until_ok_to_stop(&cluster, "--zone c");
-    let two = dfs(&cluster, "node ok-to-stop 1 2");
-    assert_eq!(two.status, 6);
-    assert!(two.stdout.contains("would have 1 of 3 voters"), "{two:?}");
-
-    // The other node of its zone takes all of its chunks.
-    let plan = dfs(&cluster, "--json node drain old --dry-run").json();
-    let receivers = &plan["moves"]["receivers"];
-    assert_eq!(receivers.as_array().unwrap().len(), 1, "{plan}");
-    assert_eq!(receivers[0]["node"], 3, "{plan}");
-    let moved = plan["moves"]["bytes"].as_u64().unwrap();
-    assert!((1 << 19..2 << 20).contains(&moved), "{plan}");
-    assert_eq!(state_of(&cluster, 3), "online");
-    dfs(&cluster, "node drain old --wait").ok();
-    dfs(&cluster, "node rm old").ok();
-    cluster.kill(3);
-    dfs(&cluster, "node drain 3 --dry-run").fails(4);
-
-    // The answer is no at once, long before the root leader misses the heartbeats.
-    until_ok_to_stop(&cluster, "1");
-    let dead = (cluster.leader(0) + 1) % 3;
-    let other = format!("node ok-to-stop {}", (dead + 1) % 3 + 1);
-    cluster.kill(dead);
-    let refused = dfs(&cluster, &other);
-    assert_eq!(refused.status, 6, "{refused:?}");
-    assert!(refused.stdout.contains("is down already"), "{refused:?}");
-
-    dfs(&cluster, "config set offline_after 5s").ok();
-    let mut silent_ms = 0;
-    until(HEALTHY_WITHIN, "the node is offline", || {
-        let node = dfs(&cluster, "--json node ls").json()[dead].clone();
-        silent_ms = node["silent_ms"].as_u64().unwrap_or(0);
-        node["state"] == "offline"
-    });
-    assert!(silent_ms < 30_000, "the default applied");
-}
-
-#[test]
 fn settings_take_effect_without_a_restart_and_dry_runs_change_nothing() {
     let mut cluster = Cluster::empty(&[("DFS_SPLIT_ENTRIES", "0")]);
     let index = cluster.add("n0", &free_address(), &[]);
@@ -138,4 +90,56 @@ fn settings_take_effect_without_a_restart_and_dry_runs_change_nothing() {
     let audit = std::fs::read_to_string(audit).unwrap();
     assert!(audit.contains(r#""key":"merge_entries""#), "{audit}");
     assert!(audit.contains(r#""keep_versions":3"#), "{audit}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_operator_checks_a_stop_drains_by_name_and_shortens_the_offline_time() {
+        let mut cluster = start(&[("twin", "a"), ("twin", "b"), ("<i>", "c"), ("old", "c")]);
+        cluster.write("f", &bytes(1, 2 << 20));
+        dfs(&cluster, "put -q f /f").ok();
+        assert_eq!(dfs(&cluster, "--json node ls").json()[2]["name"], "<i>");
+        let ambiguous = dfs(&cluster, "node drain twin").fails(2);
+        assert!(ambiguous.contains("nodes 1, 2"), "{ambiguous}");
+        dfs(&cluster, "node drain none").fails(3);
+        dfs(&cluster, "node ok-to-stop --zone x").fails(3);
+
+        until_ok_to_stop(&cluster, "--zone c");
+        let two = dfs(&cluster, "node ok-to-stop 1 2");
+        assert_eq!(two.status, 6);
+        assert!(two.stdout.contains("would have 1 of 3 voters"), "{two:?}");
+
+        // The other node of its zone takes all of its chunks.
+        let plan = dfs(&cluster, "--json node drain old --dry-run").json();
+        let receivers = &plan["moves"]["receivers"];
+        assert_eq!(receivers.as_array().unwrap().len(), 1, "{plan}");
+        assert_eq!(receivers[0]["node"], 3, "{plan}");
+        let moved = plan["moves"]["bytes"].as_u64().unwrap();
+        assert!((1 << 19..2 << 20).contains(&moved), "{plan}");
+        assert_eq!(state_of(&cluster, 3), "online");
+        dfs(&cluster, "node drain old --wait").ok();
+        dfs(&cluster, "node rm old").ok();
+        cluster.kill(3);
+        dfs(&cluster, "node drain 3 --dry-run").fails(4);
+
+        // The answer is no at once, long before the root leader misses the heartbeats.
+        until_ok_to_stop(&cluster, "1");
+        let dead = (cluster.leader(0) + 1) % 3;
+        let other = format!("node ok-to-stop {}", (dead + 1) % 3 + 1);
+        cluster.kill(dead);
+        let refused = dfs(&cluster, &other);
+        assert_eq!(refused.status, 6, "{refused:?}");
+        assert!(refused.stdout.contains("is down already"), "{refused:?}");
+
+        dfs(&cluster, "config set offline_after 5s").ok();
+        let mut silent_ms = 0;
+        until(HEALTHY_WITHIN, "the node is offline", || {
+            let node = dfs(&cluster, "--json node ls").json()[dead].clone();
+            silent_ms = node["silent_ms"].as_u64().unwrap_or(0);
+            node["state"] == "offline"
+        });
+        assert!(silent_ms < 30_000, "the default applied");
+    }
 }

@@ -27,27 +27,31 @@ fn assert_serves(cluster: &Cluster, directory: &str) {
     }
 }
 
-#[test]
-fn distant_nodes_serve_split_and_replace_their_leader() {
-    let link = Link::of_nodes(Shape::default());
-    let mut cluster = far_cluster([(); 3].map(|()| free_address()), &link);
-    assert_serves(&cluster, "/a");
-    cluster.dfs(&["shard", "split", "/a"]).ok();
-    cluster.dfs(&["mv", "/a/100", "/moved"]).ok();
-    let leader = cluster.leader(1);
-    cluster.kill(leader);
-    assert_serves(&cluster, "/b");
-    cluster.run(leader);
-    cluster.until_clean();
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn near_node_and_distant_node_form_a_quorum() {
-    let listen = [(); 3].map(|()| free_address());
-    let far: SocketAddr = listen[2].parse().unwrap();
-    let link = Link::between(Shape::default(), move |from, to| from == far || to == far);
-    let mut cluster = far_cluster(listen, &link);
-    assert_serves(&cluster, "/a");
-    cluster.kill(0);
-    assert_serves(&cluster, "/b");
+    #[test]
+    fn distant_nodes_serve_split_and_replace_their_leader() {
+        let link = Link::of_nodes(Shape::default());
+        let mut cluster = far_cluster([(); 3].map(|()| free_address()), &link);
+        assert_serves(&cluster, "/a");
+        cluster.dfs(&["shard", "split", "/a"]).ok();
+        cluster.dfs(&["mv", "/a/100", "/moved"]).ok();
+        let leader = cluster.leader(1);
+        cluster.kill(leader);
+        assert_serves(&cluster, "/b");
+        cluster.run(leader);
+        cluster.until_clean();
+    }
+
+    #[test]
+    fn near_node_and_distant_node_form_a_quorum() {
+        let listen = [(); 3].map(|()| free_address());
+        let far: SocketAddr = listen[2].parse().unwrap();
+        let link = Link::between(Shape::default(), move |from, to| from == far || to == far);
+        let mut cluster = far_cluster(listen, &link);
+        assert_serves(&cluster, "/a");
+        cluster.kill(0);
+        assert_serves(&cluster, "/b");
+    }
 }

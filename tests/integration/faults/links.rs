@@ -98,25 +98,6 @@ fn small_files_cross_a_slow_link_between_the_nodes_once() {
     cluster.assert_same_tree(0, "tree", "/tree");
 }
 
-/// With quinn's congestion control, the large file alone would take two minutes each way.
-#[test]
-fn a_far_client_on_a_lossy_link_puts_and_gets() {
-    let link = Link::of_clients(Shape::default());
-    let cluster = cluster_behind(&link);
-    cluster.write("tree/large", &bytes(1, 6 * MIB));
-    for number in 0..20 {
-        let size = 1_000 + 5_000 * number as usize;
-        cluster.write(&format!("tree/dir/{number}"), &bytes(number + 2, size));
-    }
-    let payload = 6 * MIB + 970_000;
-    link.set(Shape::far());
-    link.carried();
-    cluster.dfs(&["put", "-r", "tree", "/tree"]).ok();
-    assert_crossed_once(link.carried().up, payload);
-    cluster.assert_same_tree(0, "tree", "/tree");
-    assert_crossed_once(link.carried().down, payload);
-}
-
 #[test]
 fn reads_prefer_a_near_copy() {
     let far: SocketAddr = free_address().parse().unwrap();
@@ -175,5 +156,24 @@ mod slow {
         let payload = 14 * MIB as u64;
         assert!((payload..payload * 3 / 2).contains(&carried), "{carried}");
         assert!(cluster.log(new).contains("installed a Raft snapshot"));
+    }
+
+    /// With quinn's congestion control, the large file alone would take two minutes each way.
+    #[test]
+    fn a_far_client_on_a_lossy_link_puts_and_gets() {
+        let link = Link::of_clients(Shape::default());
+        let cluster = cluster_behind(&link);
+        cluster.write("tree/large", &bytes(1, 6 * MIB));
+        for number in 0..20 {
+            let size = 1_000 + 5_000 * number as usize;
+            cluster.write(&format!("tree/dir/{number}"), &bytes(number + 2, size));
+        }
+        let payload = 6 * MIB + 970_000;
+        link.set(Shape::far());
+        link.carried();
+        cluster.dfs(&["put", "-r", "tree", "/tree"]).ok();
+        assert_crossed_once(link.carried().up, payload);
+        cluster.assert_same_tree(0, "tree", "/tree");
+        assert_crossed_once(link.carried().down, payload);
     }
 }

@@ -146,45 +146,6 @@ fn the_last_of_three_nodes_becomes_a_cluster_again() {
 }
 
 #[test]
-fn a_recovery_continues_after_its_nodes_are_killed() {
-    let mut cluster = Cluster::start(5);
-    cluster.write("tree/s/inline", &bytes(1, 100));
-    cluster.dfs(&["put", "-q", "-r", "tree", "/t"]).ok();
-    cluster.dfs(&["shard", "split", "/t/s"]).ok();
-    cluster.until_clean();
-    until_replicated(&cluster, &[4]);
-    erase(&mut cluster, &[0, 1, 2]);
-    // Each of these appears in a node's log in the middle of the recovery.
-    for (victim, event) in [(3, "has set a replica aside"), (4, "the only voter")] {
-        let count = |cluster: &Cluster| {
-            let logs = cluster.log(3) + &cluster.log(4);
-            logs.matches(event).count()
-        };
-        let before = count(&cluster);
-        let mut command = cluster.command_at(3, &["recover", "--lost", "1,2,3", "--yes"]);
-        let quiet = command.stdout(Stdio::null()).stderr(Stdio::null());
-        let mut client = quiet.spawn().unwrap();
-        until(READY_WITHIN, event, || count(&cluster) > before);
-        client.kill().unwrap();
-        client.wait().unwrap();
-        cluster.kill(victim);
-        cluster.run(victim);
-    }
-    recover(&cluster, "1,2,3");
-    cluster.assert_same_tree(3, "tree", "/t");
-    assert_writable(&cluster, "/new");
-    until(HEALTHY_WITHIN, "both survivors are voters again", || {
-        let groups = ["(root group)", "/", "/t/s"].into_iter();
-        groups
-            .map(|it| replicas_of(&cluster, it))
-            .all(|nodes| nodes == [4, 5].into())
-    });
-    let saved = [3, 4].map(|node| cluster.members[node].files("set-aside").len());
-    assert!(saved[0] + saved[1] >= 3, "{saved:?}");
-    cluster.dfs(&["recover", "--finish"]).ok();
-}
-
-#[test]
 fn a_survivor_replaces_the_administrators_identity_without_a_quorum() {
     let mut cluster = with_files(3, &[]);
     until_replicated(&cluster, &[2]);
@@ -326,4 +287,47 @@ fn a_log_that_is_corrupt_on_all_replicas_is_opened() {
     cluster.dfs(&["recover", "--finish"]).ok();
     cluster.until_health("green", HEALTHY_WITHIN);
     cluster.dfs(&["fsck"]).ok();
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_recovery_continues_after_its_nodes_are_killed() {
+        let mut cluster = Cluster::start(5);
+        cluster.write("tree/s/inline", &bytes(1, 100));
+        cluster.dfs(&["put", "-q", "-r", "tree", "/t"]).ok();
+        cluster.dfs(&["shard", "split", "/t/s"]).ok();
+        cluster.until_clean();
+        until_replicated(&cluster, &[4]);
+        erase(&mut cluster, &[0, 1, 2]);
+        // Each of these appears in a node's log in the middle of the recovery.
+        for (victim, event) in [(3, "has set a replica aside"), (4, "the only voter")] {
+            let count = |cluster: &Cluster| {
+                let logs = cluster.log(3) + &cluster.log(4);
+                logs.matches(event).count()
+            };
+            let before = count(&cluster);
+            let mut command = cluster.command_at(3, &["recover", "--lost", "1,2,3", "--yes"]);
+            let quiet = command.stdout(Stdio::null()).stderr(Stdio::null());
+            let mut client = quiet.spawn().unwrap();
+            until(READY_WITHIN, event, || count(&cluster) > before);
+            client.kill().unwrap();
+            client.wait().unwrap();
+            cluster.kill(victim);
+            cluster.run(victim);
+        }
+        recover(&cluster, "1,2,3");
+        cluster.assert_same_tree(3, "tree", "/t");
+        assert_writable(&cluster, "/new");
+        until(HEALTHY_WITHIN, "both survivors are voters again", || {
+            let groups = ["(root group)", "/", "/t/s"].into_iter();
+            groups
+                .map(|it| replicas_of(&cluster, it))
+                .all(|nodes| nodes == [4, 5].into())
+        });
+        let saved = [3, 4].map(|node| cluster.members[node].files("set-aside").len());
+        assert!(saved[0] + saved[1] >= 3, "{saved:?}");
+        cluster.dfs(&["recover", "--finish"]).ok();
+    }
 }

@@ -370,73 +370,6 @@ fn a_removed_user_stops_holding_and_waiting(node: &Node) {
     dfs(node, "lock /d/f --wait 60s").ok();
 }
 
-#[test]
-fn a_lock_and_the_order_of_its_waiters_survive_a_split_a_merge_and_a_failover() {
-    let mut cluster = Cluster::start(3);
-    cluster.write("f", b"text");
-    cluster.dfs(&["mkdir", "/d"]).ok();
-    let lock = cluster.dfs(&words("--json lock /d/f --ttl 1h")).json();
-    let token = lock["token"].as_str().unwrap();
-    let mut waiters = ["first", "dead", "second", "interrupted", "third"].map(|name| {
-        let mut command = cluster.command_at(0, &words("-vv lock /d/f --wait 1h -- sh -c"));
-        command.args(["echo $0 $DFS_LOCK_FENCE >> order", name]);
-        let waiter = Background::start(command, cluster.path(name));
-        waiter.until_polled(0);
-        waiter
-    });
-    let is_still_locked = |cluster: &Cluster| {
-        cluster.dfs(&words("append f /d/f")).fails(7);
-        cluster
-            .dfs(&["append", "f", "/d/f", "--lock-token", token])
-            .ok();
-    };
-    for change in ["shard split /d", "shard merge /d"] {
-        cluster.dfs(&words(change)).ok();
-        is_still_locked(&cluster);
-    }
-    let killed = cluster.leader(1);
-    cluster.kill(killed);
-    is_still_locked(&cluster);
-    // A poll that needs no retry tells the new leader exactly how long each has waited.
-    for (waiter, before) in waiters
-        .iter()
-        .zip(waiters.each_ref().map(Background::polls))
-    {
-        waiter.until_polled(before);
-    }
-
-    // It is told of the holder's lease, not of that of the waiter ahead, which would last 60 s.
-    let error = cluster.dfs(&words("lock /d/f --wait 2s")).fails(7);
-    assert!(!error.contains("ends in 60 s"), "{error}");
-
-    waiters[1].signal("KILL");
-    waiters[3].signal("INT");
-    waiters[3].finish().fails(130);
-    cluster.dfs(&["unlock", "/d/f", "--token", token]).ok();
-    for index in [0, 2, 4] {
-        waiters[index].finish().ok();
-    }
-    let order = text(&cluster.path("order"));
-    let lines = order.lines().map(|line| line.split_once(' ').unwrap());
-    let (names, fences): (Vec<_>, Vec<_>) = lines.unzip();
-    assert_eq!(names, ["first", "second", "third"]);
-    let fences = fences.iter().map(|fence| fence.parse().unwrap());
-    let fences = Vec::from_iter(lock["fence"].as_u64().into_iter().chain(fences));
-    assert!(fences.is_sorted_by(|a, b| a < b), "{fences:?}");
-
-    // A waiter that starts without a quorum goes on waiting.
-    let second = (killed + 1) % 3;
-    let survivor = (killed + 2) % 3;
-    cluster.kill(second);
-    let command = cluster.command_at(survivor, &words("-vv lock /d/f --wait 1h"));
-    let mut waiter = Background::start(command, cluster.path("late"));
-    until(WITHIN, "a poll fails", || {
-        text(&waiter.log).contains("cannot reach the queue")
-    });
-    cluster.run(second);
-    waiter.finish().ok();
-}
-
 fn path(text: &str) -> DfsPath {
     DfsPath::parse(text).unwrap()
 }
@@ -507,4 +440,75 @@ async fn range_locks_queue_follow_their_file_and_fence_a_commit() {
     );
     assert!(writer.unlock(range(5, 6)).await.is_err() && writer.ensure_held().is_err());
     assert_eq!(dfs(&node, "cat /b/h").ok(), "text more");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_lock_and_the_order_of_its_waiters_survive_a_split_a_merge_and_a_failover() {
+        let mut cluster = Cluster::start(3);
+        cluster.write("f", b"text");
+        cluster.dfs(&["mkdir", "/d"]).ok();
+        let lock = cluster.dfs(&words("--json lock /d/f --ttl 1h")).json();
+        let token = lock["token"].as_str().unwrap();
+        let mut waiters = ["first", "dead", "second", "interrupted", "third"].map(|name| {
+            let mut command = cluster.command_at(0, &words("-vv lock /d/f --wait 1h -- sh -c"));
+            command.args(["echo $0 $DFS_LOCK_FENCE >> order", name]);
+            let waiter = Background::start(command, cluster.path(name));
+            waiter.until_polled(0);
+            waiter
+        });
+        let is_still_locked = |cluster: &Cluster| {
+            cluster.dfs(&words("append f /d/f")).fails(7);
+            cluster
+                .dfs(&["append", "f", "/d/f", "--lock-token", token])
+                .ok();
+        };
+        for change in ["shard split /d", "shard merge /d"] {
+            cluster.dfs(&words(change)).ok();
+            is_still_locked(&cluster);
+        }
+        let killed = cluster.leader(1);
+        cluster.kill(killed);
+        is_still_locked(&cluster);
+        // A poll that needs no retry tells the new leader exactly how long each has waited.
+        for (waiter, before) in waiters
+            .iter()
+            .zip(waiters.each_ref().map(Background::polls))
+        {
+            waiter.until_polled(before);
+        }
+
+        // It is told of the holder's lease, not of that of the waiter ahead, which would last 60 s.
+        let error = cluster.dfs(&words("lock /d/f --wait 2s")).fails(7);
+        assert!(!error.contains("ends in 60 s"), "{error}");
+
+        waiters[1].signal("KILL");
+        waiters[3].signal("INT");
+        waiters[3].finish().fails(130);
+        cluster.dfs(&["unlock", "/d/f", "--token", token]).ok();
+        for index in [0, 2, 4] {
+            waiters[index].finish().ok();
+        }
+        let order = text(&cluster.path("order"));
+        let lines = order.lines().map(|line| line.split_once(' ').unwrap());
+        let (names, fences): (Vec<_>, Vec<_>) = lines.unzip();
+        assert_eq!(names, ["first", "second", "third"]);
+        let fences = fences.iter().map(|fence| fence.parse().unwrap());
+        let fences = Vec::from_iter(lock["fence"].as_u64().into_iter().chain(fences));
+        assert!(fences.is_sorted_by(|a, b| a < b), "{fences:?}");
+
+        // A waiter that starts without a quorum goes on waiting.
+        let second = (killed + 1) % 3;
+        let survivor = (killed + 2) % 3;
+        cluster.kill(second);
+        let command = cluster.command_at(survivor, &words("-vv lock /d/f --wait 1h"));
+        let mut waiter = Background::start(command, cluster.path("late"));
+        until(WITHIN, "a poll fails", || {
+            text(&waiter.log).contains("cannot reach the queue")
+        });
+        cluster.run(second);
+        waiter.finish().ok();
+    }
 }

@@ -46,33 +46,6 @@ fn stored_chunks(node: &Node) -> usize {
 }
 
 #[test]
-fn a_read_finishes_whatever_happens_to_the_name() {
-    let (node, data) = start();
-    node.dfs(&["mkdir", "/other"]).ok();
-    node.dfs(&["shard", "split", "/other"]).ok();
-    let changes: [&[&str]; 6] = [
-        &["mv @/f @/g"],
-        &["rm @/f"],
-        &["rm --purge @/f", "gc --now"],
-        &["mv @/f /other/"],
-        &["shard split @", "rm -r @"],
-        &["shard split @", "mv @/f @/g", "shard merge @"],
-    ];
-    for (number, commands) in changes.into_iter().enumerate() {
-        let dir = format!("/{number}");
-        let path = format!("/{number}/f");
-        node.dfs(&["mkdir", &dir]).ok();
-        node.dfs(&["put", "big", &path]).ok();
-        let cat = StalledCat::start(&node, &path);
-        for command in commands {
-            let command = command.replace('@', &dir);
-            node.dfs(&Vec::from_iter(command.split(' '))).ok();
-        }
-        cat.finishes_with(&data);
-    }
-}
-
-#[test]
 fn a_snapshot_that_is_removed_lets_a_file_finish_and_fails_a_walk() {
     let (node, data) = start();
     node.dfs(&["put", "big", "/f"]).ok();
@@ -129,5 +102,32 @@ mod slow {
         reaches("the control is collected", |chunks| chunks < CHUNKS + 12);
         cat.finishes_with(&data);
         reaches("the released version is collected", |chunks| chunks <= 2);
+    }
+
+    #[test]
+    fn a_read_finishes_whatever_happens_to_the_name() {
+        let (node, data) = start();
+        node.dfs(&["mkdir", "/other"]).ok();
+        node.dfs(&["shard", "split", "/other"]).ok();
+        let changes: [&[&str]; 6] = [
+            &["mv @/f @/g"],
+            &["rm @/f"],
+            &["rm --purge @/f", "gc --now"],
+            &["mv @/f /other/"],
+            &["shard split @", "rm -r @"],
+            &["shard split @", "mv @/f @/g", "shard merge @"],
+        ];
+        for (number, commands) in changes.into_iter().enumerate() {
+            let dir = format!("/{number}");
+            let path = format!("/{number}/f");
+            node.dfs(&["mkdir", &dir]).ok();
+            node.dfs(&["put", "big", &path]).ok();
+            let cat = StalledCat::start(&node, &path);
+            for command in commands {
+                let command = command.replace('@', &dir);
+                node.dfs(&Vec::from_iter(command.split(' '))).ok();
+            }
+            cat.finishes_with(&data);
+        }
     }
 }

@@ -101,15 +101,6 @@ fn assert_commands_repeat_after(events: &[&str]) {
 }
 
 #[test]
-fn commands_are_not_executed_again_after_their_shard_was_removed() {
-    assert_commands_repeat_after(&[
-        "rm -r @/p/b; put -r start @",
-        "rm -r --purge @/p",
-        "rm -r @/p; undelete @/p; put --overwrite small @/p/b/gone",
-    ]);
-}
-
-#[test]
 fn commands_are_not_executed_again_after_their_shard_has_moved() {
     assert_commands_repeat_after(&[
         "mv @/p @/q; mv @/q/b @/c; put -r start @",
@@ -257,5 +248,14 @@ mod slow {
             shards.as_array().unwrap().len() == 1
         });
         case.assert_repeats(&first);
+    }
+
+    #[test]
+    fn commands_are_not_executed_again_after_their_shard_was_removed() {
+        assert_commands_repeat_after(&[
+            "rm -r @/p/b; put -r start @",
+            "rm -r --purge @/p",
+            "rm -r @/p; undelete @/p; put --overwrite small @/p/b/gone",
+        ]);
     }
 }

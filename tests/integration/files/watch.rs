@@ -113,93 +113,6 @@ fn path(text: &str) -> DfsPath {
     DfsPath::parse(text).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_watch_survives_splits_merges_and_the_death_of_a_leader() {
-    let mut cluster = Cluster::start(3);
-    cluster.dfs(&["mkdir", "-p", "/w/a", "/w/b", "/w/c"]).ok();
-    cluster.dfs(&["shard", "split", "/w/a"]).ok();
-    let live = Watcher::start(
-        &cluster,
-        "live",
-        &revision(&cluster, &["-R", "/w"]),
-        &["-r", "/w"],
-    );
-    let client = connect(&cluster).await;
-    let local = cluster.path("mirror");
-    let mut mirror = mirror::Mirror::start(&client, &path("/w"), &local)
-        .await
-        .unwrap();
-
-    // Three files are written and moved at random. Each has its directory and its version.
-    let mut files = [(0, 0); 3];
-    let mut expected = Vec::new();
-    let mut dirs = ["a", "b", "c"];
-    let random = bytes(7, 64);
-    for (step, choice) in random.chunks(2).enumerate() {
-        match step {
-            5 => drop(cluster.dfs(&["shard", "split", "/w/b"]).ok()),
-            10 => drop(cluster.dfs(&["shard", "split", "/w"]).ok()),
-            14 => {
-                cluster.dfs(&["mv", "/w/b", "/w/d"]).ok();
-                expected.push("rename /w/b /w/d".to_owned());
-                dirs[1] = "d";
-            }
-            18 => drop(cluster.dfs(&["shard", "merge", "/w/a"]).ok()),
-            20 => drop(cluster.dfs(&["shard", "merge", "/w/d"]).ok()),
-            22 => drop(cluster.dfs(&["shard", "merge", "/w"]).ok()),
-            24 => drop(cluster.dfs(&["shard", "split", "/w/c"]).ok()),
-            27 => cluster.kill(cluster.leader(1)),
-            _ => {}
-        }
-        let file = usize::from(choice[0] % 3);
-        let (dir, version) = &mut files[file];
-        let to = usize::from(choice[1] % 5);
-        let at = format!("/w/{}/{file}", dirs[*dir]);
-        if *version > 0 && to < 3 && to != *dir {
-            let target = format!("/w/{}/{file}", dirs[to]);
-            cluster.dfs(&["mv", &at, &target]).ok();
-            expected.push(format!("rename {at} {target}"));
-            *dir = to;
-        } else {
-            let source = cluster.write("source", step.to_string().as_bytes());
-            cluster
-                .dfs(&["put", "--overwrite", source.to_str().unwrap(), &at])
-                .ok();
-            *version += 1;
-            expected.push(match *version {
-                1 => format!("create {at}"),
-                version => format!("update {at} {version}"),
-            });
-        }
-    }
-
-    let events = live.wait_for(expected.len());
-    let found: Vec<String> = events.iter().map(summary).collect();
-    for file in ["/0", "/1", "/2"] {
-        let concerns = |it: &&String| it.contains(file);
-        let of_file = |all: &[String]| Vec::from_iter(all.iter().filter(concerns).cloned());
-        assert_eq!(of_file(&found), of_file(&expected));
-    }
-    let rest = Watcher::start(&cluster, "rest", &events[8]["revision"], &["-r", "/w"]);
-    let rest = rest.wait_for(expected.len() - 9);
-    let unordered = |events: &[Value]| {
-        let mut all: Vec<String> = events.iter().map(summary).collect();
-        all.sort();
-        all
-    };
-    assert_eq!(unordered(&rest), unordered(&events[9..]));
-
-    for _ in &expected {
-        let event = tokio::time::timeout(WITHIN, mirror.watch.next()).await;
-        mirror.apply(&event.unwrap().unwrap()).await.unwrap();
-    }
-    let copy = cluster.path("copy");
-    cluster
-        .dfs(&["get", "-r", "/w", copy.to_str().unwrap()])
-        .ok();
-    assert_eq!(tree(&local), tree(&copy));
-}
-
 #[test]
 fn a_watch_shows_what_its_user_may_list_and_ends_with_a_reason() {
     let mut cluster = Cluster::start(1);
@@ -344,4 +257,95 @@ async fn idle_watches_leave_their_client_free_for_other_requests() {
     let (events, ()) = tokio::join!(join_all(watches.iter_mut().map(|it| it.next())), write);
     let paths: BTreeSet<DfsPath> = events.into_iter().map(|it| it.unwrap().path).collect();
     assert_eq!(paths, [path("/idle/f")].into());
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_watch_survives_splits_merges_and_the_death_of_a_leader() {
+        let mut cluster = Cluster::start(3);
+        cluster.dfs(&["mkdir", "-p", "/w/a", "/w/b", "/w/c"]).ok();
+        cluster.dfs(&["shard", "split", "/w/a"]).ok();
+        let live = Watcher::start(
+            &cluster,
+            "live",
+            &revision(&cluster, &["-R", "/w"]),
+            &["-r", "/w"],
+        );
+        let client = connect(&cluster).await;
+        let local = cluster.path("mirror");
+        let mut mirror = mirror::Mirror::start(&client, &path("/w"), &local)
+            .await
+            .unwrap();
+
+        // Three files are written and moved at random. Each has its directory and its version.
+        let mut files = [(0, 0); 3];
+        let mut expected = Vec::new();
+        let mut dirs = ["a", "b", "c"];
+        let random = bytes(7, 64);
+        for (step, choice) in random.chunks(2).enumerate() {
+            match step {
+                5 => drop(cluster.dfs(&["shard", "split", "/w/b"]).ok()),
+                10 => drop(cluster.dfs(&["shard", "split", "/w"]).ok()),
+                14 => {
+                    cluster.dfs(&["mv", "/w/b", "/w/d"]).ok();
+                    expected.push("rename /w/b /w/d".to_owned());
+                    dirs[1] = "d";
+                }
+                18 => drop(cluster.dfs(&["shard", "merge", "/w/a"]).ok()),
+                20 => drop(cluster.dfs(&["shard", "merge", "/w/d"]).ok()),
+                22 => drop(cluster.dfs(&["shard", "merge", "/w"]).ok()),
+                24 => drop(cluster.dfs(&["shard", "split", "/w/c"]).ok()),
+                27 => cluster.kill(cluster.leader(1)),
+                _ => {}
+            }
+            let file = usize::from(choice[0] % 3);
+            let (dir, version) = &mut files[file];
+            let to = usize::from(choice[1] % 5);
+            let at = format!("/w/{}/{file}", dirs[*dir]);
+            if *version > 0 && to < 3 && to != *dir {
+                let target = format!("/w/{}/{file}", dirs[to]);
+                cluster.dfs(&["mv", &at, &target]).ok();
+                expected.push(format!("rename {at} {target}"));
+                *dir = to;
+            } else {
+                let source = cluster.write("source", step.to_string().as_bytes());
+                cluster
+                    .dfs(&["put", "--overwrite", source.to_str().unwrap(), &at])
+                    .ok();
+                *version += 1;
+                expected.push(match *version {
+                    1 => format!("create {at}"),
+                    version => format!("update {at} {version}"),
+                });
+            }
+        }
+
+        let events = live.wait_for(expected.len());
+        let found: Vec<String> = events.iter().map(summary).collect();
+        for file in ["/0", "/1", "/2"] {
+            let concerns = |it: &&String| it.contains(file);
+            let of_file = |all: &[String]| Vec::from_iter(all.iter().filter(concerns).cloned());
+            assert_eq!(of_file(&found), of_file(&expected));
+        }
+        let rest = Watcher::start(&cluster, "rest", &events[8]["revision"], &["-r", "/w"]);
+        let rest = rest.wait_for(expected.len() - 9);
+        let unordered = |events: &[Value]| {
+            let mut all: Vec<String> = events.iter().map(summary).collect();
+            all.sort();
+            all
+        };
+        assert_eq!(unordered(&rest), unordered(&events[9..]));
+
+        for _ in &expected {
+            let event = tokio::time::timeout(WITHIN, mirror.watch.next()).await;
+            mirror.apply(&event.unwrap().unwrap()).await.unwrap();
+        }
+        let copy = cluster.path("copy");
+        cluster
+            .dfs(&["get", "-r", "/w", copy.to_str().unwrap()])
+            .ok();
+        assert_eq!(tree(&local), tree(&copy));
+    }
 }

@@ -401,135 +401,6 @@ fn a_request_for_which_the_node_has_no_memory_is_counted() {
     });
 }
 
-/// A user sends many requests and reads no response. Beyond a limit the node buffers nothing more
-/// for that user, and other users are not affected.
-#[test]
-fn unread_responses_are_limited_per_user() {
-    let cluster = Cluster::start(1);
-    let many = cluster.path("many");
-    std::fs::create_dir(&many).unwrap();
-    for number in 0..4_096 {
-        std::fs::write(many.join(format!("{number:0200}")), "").unwrap();
-    }
-    cluster.dfs(&["put", "-q", "-r", "many", "/many"]).ok();
-    let to = cluster.members[0].address.clone();
-    let token = cluster.token(&["--client", "--user", "bob"]);
-    let login = ["--identity", "bob.dfs", "login", &to, "--token", &token];
-    cluster.dfs(&login).ok();
-    let bob = load_credentials(&cluster.path("bob.dfs"));
-    let dialer = Dialer::new();
-    let [greedy, other] = [0, 1].map(|_| dialer.dial(&to, ALPN_CLIENT, &bob).unwrap());
-    let request = ClientRequest::List {
-        path: DfsPath::parse("/many").unwrap(),
-        after: None,
-        limit: 4_096,
-        attrs: false,
-        known: None,
-        with_position: false,
-    };
-    let call = request.encode();
-    let streams = async {
-        let mut streams = Vec::new();
-        // Each response is about one megabyte.
-        for _ in 0..400 {
-            let mut stream = greedy.open().await?;
-            stream.send_frame(&call).await?;
-            stream.finish()?;
-            streams.push(stream);
-        }
-        Ok::<_, Error>(streams)
-    };
-    let held = dialer.runtime.block_on(streams).unwrap();
-    let list = || {
-        let response = dialer.runtime.block_on(other.call(&call, DIAL_TIMEOUT));
-        response.and_then(|response| codec::decode::<ClientResponse>(&response))
-    };
-    until(
-        HEALTHY_WITHIN,
-        "the user's response budget is exhausted",
-        || matches!(list(), Ok(ClientResponse::Failed(error)) if error.code == Code::Busy),
-    );
-    cluster.dfs(&["ls", "/many"]).ok();
-    until(HEALTHY_WITHIN, "the dropped responses are counted", || {
-        has_counted_busy(&cluster, "list")
-    });
-    drop(held);
-    greedy.close();
-    until(HEALTHY_WITHIN, "the user is served again", || {
-        matches!(list(), Ok(ClientResponse::List { .. }))
-    });
-}
-
-#[test]
-fn unsafe_membership_changes_are_rejected_with_a_remedy() {
-    let mut cluster = Cluster::start(3);
-    let local = cluster.write("large", &bytes(1, 300_000));
-    cluster
-        .dfs(&["put", "-q", local.to_str().unwrap(), "/large"])
-        .ok();
-    cluster.until_clean();
-    let rejected = |cluster: &Cluster, line: &[&str], parts: &[&str]| {
-        let error = cluster.dfs(&[&["--json"], line].concat()).error(4);
-        let message = format!("{} {}", error["message"], error["hint"]);
-        for part in parts {
-            assert!(message.contains(part), "{line:?}: {message}");
-        }
-    };
-    let drain = ["node", "drain", "3"];
-    let copies = ["2 nodes for 3 copies", "join another node first"];
-    rejected(&cluster, &drain, &copies);
-    rejected(&cluster, &["node", "weight", "3", "0"], &copies);
-    cluster.dfs(&["node", "weight", "9", "0"]).fails(3);
-    let missing = |cluster: &Cluster| {
-        let ring = &cluster.status()["ring"];
-        let count = |name: &str| ring[name].as_u64().unwrap();
-        (count("under_replicated"), count("without_node"))
-    };
-    assert_eq!(missing(&cluster), (0, 0));
-    rejected(
-        &cluster,
-        &["node", "remove", "3"],
-        &["node drain 3", "--force"],
-    );
-    cluster.kill(2);
-    // The cluster tolerates this loss but not a second one, even while the dead node still appears
-    // online.
-    let voters = [
-        "would have 1 of 3 voters",
-        "bring another of its nodes back",
-    ];
-    rejected(&cluster, &["node", "remove", "2", "--force"], &voters);
-    until(Duration::from_secs(60), "the node is offline", || {
-        let ran = cluster.dfs(&["--json", "node", "ls"]);
-        ran.stdout.contains("\"offline\"")
-    });
-    // No node is left to take the third copy.
-    until(HEALTHY_WITHIN, "the missing copy is counted", || {
-        missing(&cluster) == (1, 1)
-    });
-    assert!(
-        cluster.status()["reasons"]
-            .to_string()
-            .contains("no node to be placed on")
-    );
-    rejected(&cluster, &["node", "remove", "2", "--force"], &voters);
-    rejected(&cluster, &drain, &copies);
-    cluster.dfs(&["node", "drain", "9"]).fails(3);
-    cluster.dfs(&["node", "remove", "9", "--force"]).fails(3);
-    cluster.dfs(&["node", "remove", "3", "--force"]).ok();
-    cluster.dfs(&["ls", "/"]).ok();
-    // Repeat to catch a race: errors of tasks that stop with the node must not replace the real
-    // cause and its exit status.
-    for _ in 0..20 {
-        let message = cluster.serve_fails(2, &[], 5);
-        assert!(
-            message.contains("was removed from the cluster"),
-            "{message}"
-        );
-        assert!(!message.contains("has stopped"), "{message}");
-    }
-}
-
 /// Either node can be decommissioned, but not both.
 #[test]
 fn of_two_concurrent_node_removals_only_one_succeeds() {
@@ -643,5 +514,134 @@ mod slow {
             cluster.dfs_at(0, &["--timeout", "2s", "ls", "/"]).status == 0
         });
         cluster.dfs(&["fsck"]).ok();
+    }
+
+    /// A user sends many requests and reads no response. Beyond a limit the node buffers nothing more
+    /// for that user, and other users are not affected.
+    #[test]
+    fn unread_responses_are_limited_per_user() {
+        let cluster = Cluster::start(1);
+        let many = cluster.path("many");
+        std::fs::create_dir(&many).unwrap();
+        for number in 0..4_096 {
+            std::fs::write(many.join(format!("{number:0200}")), "").unwrap();
+        }
+        cluster.dfs(&["put", "-q", "-r", "many", "/many"]).ok();
+        let to = cluster.members[0].address.clone();
+        let token = cluster.token(&["--client", "--user", "bob"]);
+        let login = ["--identity", "bob.dfs", "login", &to, "--token", &token];
+        cluster.dfs(&login).ok();
+        let bob = load_credentials(&cluster.path("bob.dfs"));
+        let dialer = Dialer::new();
+        let [greedy, other] = [0, 1].map(|_| dialer.dial(&to, ALPN_CLIENT, &bob).unwrap());
+        let request = ClientRequest::List {
+            path: DfsPath::parse("/many").unwrap(),
+            after: None,
+            limit: 4_096,
+            attrs: false,
+            known: None,
+            with_position: false,
+        };
+        let call = request.encode();
+        let streams = async {
+            let mut streams = Vec::new();
+            // Each response is about one megabyte.
+            for _ in 0..400 {
+                let mut stream = greedy.open().await?;
+                stream.send_frame(&call).await?;
+                stream.finish()?;
+                streams.push(stream);
+            }
+            Ok::<_, Error>(streams)
+        };
+        let held = dialer.runtime.block_on(streams).unwrap();
+        let list = || {
+            let response = dialer.runtime.block_on(other.call(&call, DIAL_TIMEOUT));
+            response.and_then(|response| codec::decode::<ClientResponse>(&response))
+        };
+        until(
+            HEALTHY_WITHIN,
+            "the user's response budget is exhausted",
+            || matches!(list(), Ok(ClientResponse::Failed(error)) if error.code == Code::Busy),
+        );
+        cluster.dfs(&["ls", "/many"]).ok();
+        until(HEALTHY_WITHIN, "the dropped responses are counted", || {
+            has_counted_busy(&cluster, "list")
+        });
+        drop(held);
+        greedy.close();
+        until(HEALTHY_WITHIN, "the user is served again", || {
+            matches!(list(), Ok(ClientResponse::List { .. }))
+        });
+    }
+
+    #[test]
+    fn unsafe_membership_changes_are_rejected_with_a_remedy() {
+        let mut cluster = Cluster::start(3);
+        let local = cluster.write("large", &bytes(1, 300_000));
+        cluster
+            .dfs(&["put", "-q", local.to_str().unwrap(), "/large"])
+            .ok();
+        cluster.until_clean();
+        let rejected = |cluster: &Cluster, line: &[&str], parts: &[&str]| {
+            let error = cluster.dfs(&[&["--json"], line].concat()).error(4);
+            let message = format!("{} {}", error["message"], error["hint"]);
+            for part in parts {
+                assert!(message.contains(part), "{line:?}: {message}");
+            }
+        };
+        let drain = ["node", "drain", "3"];
+        let copies = ["2 nodes for 3 copies", "join another node first"];
+        rejected(&cluster, &drain, &copies);
+        rejected(&cluster, &["node", "weight", "3", "0"], &copies);
+        cluster.dfs(&["node", "weight", "9", "0"]).fails(3);
+        let missing = |cluster: &Cluster| {
+            let ring = &cluster.status()["ring"];
+            let count = |name: &str| ring[name].as_u64().unwrap();
+            (count("under_replicated"), count("without_node"))
+        };
+        assert_eq!(missing(&cluster), (0, 0));
+        rejected(
+            &cluster,
+            &["node", "remove", "3"],
+            &["node drain 3", "--force"],
+        );
+        cluster.kill(2);
+        // The cluster tolerates this loss but not a second one, even while the dead node still appears
+        // online.
+        let voters = [
+            "would have 1 of 3 voters",
+            "bring another of its nodes back",
+        ];
+        rejected(&cluster, &["node", "remove", "2", "--force"], &voters);
+        until(Duration::from_secs(60), "the node is offline", || {
+            let ran = cluster.dfs(&["--json", "node", "ls"]);
+            ran.stdout.contains("\"offline\"")
+        });
+        // No node is left to take the third copy.
+        until(HEALTHY_WITHIN, "the missing copy is counted", || {
+            missing(&cluster) == (1, 1)
+        });
+        assert!(
+            cluster.status()["reasons"]
+                .to_string()
+                .contains("no node to be placed on")
+        );
+        rejected(&cluster, &["node", "remove", "2", "--force"], &voters);
+        rejected(&cluster, &drain, &copies);
+        cluster.dfs(&["node", "drain", "9"]).fails(3);
+        cluster.dfs(&["node", "remove", "9", "--force"]).fails(3);
+        cluster.dfs(&["node", "remove", "3", "--force"]).ok();
+        cluster.dfs(&["ls", "/"]).ok();
+        // Repeat to catch a race: errors of tasks that stop with the node must not replace the real
+        // cause and its exit status.
+        for _ in 0..20 {
+            let message = cluster.serve_fails(2, &[], 5);
+            assert!(
+                message.contains("was removed from the cluster"),
+                "{message}"
+            );
+            assert!(!message.contains("has stopped"), "{message}");
+        }
     }
 }
