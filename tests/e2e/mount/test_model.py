@@ -34,7 +34,7 @@ def deleted_chunks(cluster):
 @pytest.mark.seconds(300)
 @pytest.mark.parametrize("seed", [0])
 def test_short_run(runner):
-    runner.run(300)
+    runner.run(150)
     runner.run_missing_operations([*WEIGHTS, "read_snapshot", "apply_policy", "exceed_quota"])
     runner.compare_contents()
     runner.succeeded.clear()

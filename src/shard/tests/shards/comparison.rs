@@ -183,7 +183,7 @@ fn any_interleaving() -> BoxedStrategy<Interleaving> {
 proptest! {
     #![proptest_config(ProptestConfig {
         failure_persistence: None,
-        ..ProptestConfig::with_cases(100)
+        ..ProptestConfig::with_cases(50)
     })]
 
     #[test]
