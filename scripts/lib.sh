@@ -90,7 +90,8 @@ finish_job() {
 # nextest OPTION...: runs Rust tests. One that this machine cannot run prints `SKIPPED: REASON` and passes.
 nextest() {
     need_nextest
-    cargo nextest run --locked --cargo-profile ci --workspace "$@"
+    RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/scripts/rustc-wrapper.sh} \
+        cargo nextest run --locked --cargo-profile ci --workspace "$@"
     awk -F '"' '/<testcase name=/ { test = $2 } sub(/.*SKIPPED: /, "") { print test ": " $0 }' \
         target/nextest/default/junit.xml >>"$SKIPS_FILE"
 }
