@@ -44,7 +44,7 @@ check_sources() {
 check_rustdoc() {
     RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver \
         CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ RUSTDOCFLAGS=-Dwarnings \
-        cargo doc --locked --profile ci --workspace --no-deps --document-private-items --lib --examples
+        cargo_ci doc --workspace --no-deps --document-private-items --lib --examples
 }
 
 check_patches_and_rustdoc() {
@@ -55,13 +55,14 @@ check_patches_and_rustdoc() {
 # The downloads overlap with compiling.
 start_job check_sources
 step cargo fmt --all --check
-step cargo clippy --locked --profile ci --workspace --all-targets -- -Dwarnings
+step cargo_ci clippy --workspace --all-targets -- -Dwarnings
 finish_job
 # Many tests of real clusters spend their time waiting for timeouts, so run more tests than cores.
-step nextest --test-threads $(($(nproc) + 4)) --filterset "not (test(slow::) | $(scripts/test.sh --filterset))"
-step cargo test --locked --profile ci --workspace --doc
+step nextest --no-default-features --test-threads $(($(nproc) + 5)) \
+    --filterset "not (test(slow::) | $(scripts/test.sh --filterset))"
+step cargo_ci test --workspace --doc
 # Adds the Python extension. Naming a test gives the dependencies the features that they were built with.
-step cargo build --locked --profile ci --workspace --lib --test tidy
+step cargo_ci build --workspace --lib --test tidy
 export PYTHON_EXTENSION=${CARGO_TARGET_DIR:-target}/ci/libdfs_python.so
 # Neither these checks nor the end-to-end tests keep all cores busy.
 start_job check_patches_and_rustdoc

@@ -87,6 +87,9 @@ finish_job() {
     [ "$status" = 0 ] || exit "$status"
 }
 
+# cargo_ci COMMAND OPTION...: runs Cargo for the checks. They leave out jemalloc, as the demo does.
+cargo_ci() { cargo "$1" --locked --profile ci --no-default-features "${@:2}"; }
+
 # nextest OPTION...: runs Rust tests. One that this machine cannot run prints `SKIPPED: REASON` and passes.
 nextest() {
     need_nextest

@@ -27,7 +27,7 @@ any_of() {
 
 # These packages give all crates the features that they have with --workspace, so scripts/check.sh
 # reuses the build.
-cargo_test() { cargo test --locked --profile ci --package dfs --package dfs-shard --package dfs-sim "$@"; }
+cargo_test() { cargo_ci test --package dfs --package dfs-shard --package dfs-sim "$@"; }
 
 if [ "$*" = --filterset ]; then
     echo "binary(tidy)" \

@@ -109,7 +109,7 @@ if [ "$mode" = check ]; then
             fail "$name names a test that does not exist: $detector"
     done
     # Naming a test gives the dependencies the features that they have for clippy.
-    env -C "$tree" cargo check --locked --quiet --profile "$profile" --workspace --test tidy
+    (cd "$tree" && cargo_ci check --quiet --workspace --test tidy)
     echo "${#names[@]} planted defects compile"
     exit
 fi

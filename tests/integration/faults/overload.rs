@@ -105,13 +105,17 @@ fn anonymous_mib(pid: impl std::fmt::Display) -> u64 {
     kib.parse::<u64>().unwrap() >> 10
 }
 
-#[test]
-fn an_idle_node_is_small_and_returns_the_memory_of_a_burst() {
-    let cluster = Cluster::start(1);
-    let memory = || anonymous_mib(cluster.pid(0));
-    until(HEALTHY_WITHIN, "a new node is small", || memory() < 25);
-    cluster.write("f", &bytes(1, 128 << 20));
-    cluster.dfs(&["put", "f", "/f"]).ok();
-    cluster.dfs(&["get", "/f", "g"]).ok();
-    until(HEALTHY_WITHIN, "it is small again", || memory() < 40);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_idle_node_is_small_and_returns_the_memory_of_a_burst() {
+        let cluster = Cluster::start(1);
+        let memory = || anonymous_mib(cluster.pid(0));
+        until(HEALTHY_WITHIN, "a new node is small", || memory() < 25);
+        cluster.write("f", &bytes(1, 128 << 20));
+        cluster.dfs(&["put", "f", "/f"]).ok();
+        cluster.dfs(&["get", "/f", "g"]).ok();
+        until(HEALTHY_WITHIN, "it is small again", || memory() < 40);
+    }
 }
