@@ -84,47 +84,51 @@ fn assert_drain_is_refused(cluster: &mut SimCluster, node: NodeId) {
     });
 }
 
-#[test]
-fn a_code_blocks_a_drain_until_no_policy_and_no_file_has_it() {
-    let mut cluster = cluster_with(4, "2+2");
-    let node = cluster.id_of(3).unwrap();
-    pass(&mut cluster, TWO_CHECKS);
-    assert_drain_is_refused(&mut cluster, node);
+mod slow {
+    use super::*;
 
-    write(&mut cluster);
-    run_client(&mut cluster, |connector| async move {
-        let client = connector.connect().await;
-        create_dir(&client, DIR, "2+1".parse().unwrap())
-            .await
-            .unwrap();
-    });
-    pass(&mut cluster, TWO_CHECKS);
-    assert_drain_is_refused(&mut cluster, node);
+    #[test]
+    fn a_code_blocks_a_drain_until_no_policy_and_no_file_has_it() {
+        let mut cluster = cluster_with(4, "2+2");
+        let node = cluster.id_of(3).unwrap();
+        pass(&mut cluster, TWO_CHECKS);
+        assert_drain_is_refused(&mut cluster, node);
 
-    run_client(&mut cluster, |connector| async move {
-        let client = connector.connect().await;
-        client
-            .files()
-            .apply_policy(&path(DIR), &RewriteOptions::default(), &NoProgress)
-            .await
-            .unwrap();
-        client.admin().gc(true).await.unwrap();
-    });
-    pass(&mut cluster, TWO_CHECKS);
-    run_client(&mut cluster, |connector| async move {
-        let client = connector.connect().await;
-        while client.admin().call(admin::Drain(node)).await.is_err() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        let force = false;
-        while client
-            .admin()
-            .call(admin::Remove { node, force })
-            .await
-            .is_err()
-        {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    });
-    read_from(&mut cluster, &[1, 2]);
+        write(&mut cluster);
+        run_client(&mut cluster, |connector| async move {
+            let client = connector.connect().await;
+            create_dir(&client, DIR, "2+1".parse().unwrap())
+                .await
+                .unwrap();
+        });
+        pass(&mut cluster, TWO_CHECKS);
+        assert_drain_is_refused(&mut cluster, node);
+
+        run_client(&mut cluster, |connector| async move {
+            let client = connector.connect().await;
+            client
+                .files()
+                .apply_policy(&path(DIR), &RewriteOptions::default(), &NoProgress)
+                .await
+                .unwrap();
+            client.admin().gc(true).await.unwrap();
+        });
+        pass(&mut cluster, TWO_CHECKS);
+        run_client(&mut cluster, |connector| async move {
+            let client = connector.connect().await;
+            while client.admin().call(admin::Drain(node)).await.is_err() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            let force = false;
+            while client
+                .admin()
+                .call(admin::Remove { node, force })
+                .await
+                .is_err()
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        });
+        read_from(&mut cluster, &[1, 2]);
+    }
 }

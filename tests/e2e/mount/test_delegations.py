@@ -47,6 +47,7 @@ def names(cluster, remote):
     return set(cluster.dfs("ls", remote).stdout.decode().replace("/", "").split())
 
 
+@pytest.mark.slow
 def test_a_warm_git_status_reads_nothing_from_the_cluster_even_after_a_pause(new_mount):
     mount = new_mount()
     sh(f"mkdir d e; touch d/1 d/2 e/3; git init -q --template=; git add .; {GIT} commit -qm one", mount.path)

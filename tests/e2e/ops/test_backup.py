@@ -144,6 +144,7 @@ def run_drill(new_cluster, nodes, work, s3_env):
 
 
 @pytest.mark.root
+@pytest.mark.slow
 def test_the_drill_with_another_dfs_as_the_repository(cluster, s3, new_cluster, tmp_path):
     s3.create_bucket(Bucket="backups")
     run_drill(new_cluster, 1, tmp_path, Shell(cluster, tmp_path).env)

@@ -216,6 +216,7 @@ def test_apply_compresses_stored_files_once(cluster):
     check(cluster, f"/logs/{LARGE}", b"x" * LARGE, "3x")
 
 
+@pytest.mark.slow
 def test_backups_and_mirrors_carry_the_policy_where_it_fits(cluster, new_cluster, tmp_path):
     single = new_cluster(nodes=1)
     mirror = ["mirror", "--to", single.nodes[0].data / "admin.dfs", "/site", "/mirror"]

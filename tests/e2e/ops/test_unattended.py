@@ -132,6 +132,7 @@ def test_bad_variables_are_rejected_before_anything_is_written(site):
         assert not node.data.exists()
 
 
+@pytest.mark.slow
 def test_nodes_start_in_any_order_and_a_wiped_founder_joins(site):
     founder, second, third = plan_peers(site, 3)
     start_waiting(second, "looking for a cluster")

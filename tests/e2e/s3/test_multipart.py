@@ -236,6 +236,7 @@ def test_checksum_of_the_object_follows_from_those_of_its_parts(s3, bucket):
     assert refused == (400, "InvalidRequest")
 
 
+@pytest.mark.slow
 def test_crc64nvme_of_the_object_is_that_of_all_its_bytes(s3, bucket):
     assert crc64nvme(b"123456789").hex() == "ae8b14860a799888"
     field = "ChecksumCRC64NVME"

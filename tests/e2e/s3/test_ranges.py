@@ -28,6 +28,7 @@ def pages(s3, bucket, operation, size, **query):
     ]
 
 
+@pytest.mark.slow
 def test_listings_are_the_same_after_splits(cluster, s3, bucket):
     for key in [*KEYS, "t"]:
         s3.put_object(Bucket=bucket, Key=key)

@@ -1,5 +1,7 @@
 """S3 never shows a snapshot: a deleted object must not stay readable, least of all in public."""
 
+import pytest
+
 from e2e.harness import error_of, keys_of
 
 OLD = ".snap/s/dir/secret"
@@ -45,6 +47,7 @@ def test_no_request_reaches_a_snapshot_and_its_bucket_stays(cluster, s3, bucket)
     s3.delete_bucket(Bucket=bucket)
 
 
+@pytest.mark.slow
 def test_copies_of_a_snapshot_have_the_same_directory_keys(cluster, s3, bucket, tmp_path):
     top = f"/s3/{bucket}"
     cluster.dfs("mkdir", f"{top}/empty", f"{top}/plain")

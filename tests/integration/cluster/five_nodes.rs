@@ -70,19 +70,6 @@ fn assert_survives(cluster: &mut Cluster, pair: [usize; 2]) {
 }
 
 #[test]
-fn the_leader_and_another_node_may_fail_together() {
-    let mut cluster = Cluster::start_with(5, &SETTINGS);
-    put_tree(&cluster, "old", 0);
-    cluster.dfs(&["shard", "split", "/old"]).ok();
-    until_voters(&cluster, 5);
-    until_tolerates(&cluster, 2);
-    let text = cluster.dfs(&["status"]).ok();
-    assert!(text.contains("note: all nodes are on loopback"), "{text}");
-    let leader = cluster.leader(0);
-    assert_survives(&mut cluster, [leader, (leader + 1) % 5]);
-}
-
-#[test]
 fn max_failures_applies_once_all_nodes_have_it() {
     let mut cluster = Cluster::start_with(5, &[("DFS_MAX_FAILURES", "1")]);
     until_voters(&cluster, 3);
@@ -174,5 +161,18 @@ mod slow {
         (0..3).for_each(|index| cluster.kill(index));
         put_tree(&cluster, "new", 100);
         cluster.assert_same_tree(3, "old", "/old");
+    }
+
+    #[test]
+    fn the_leader_and_another_node_may_fail_together() {
+        let mut cluster = Cluster::start_with(5, &SETTINGS);
+        put_tree(&cluster, "old", 0);
+        cluster.dfs(&["shard", "split", "/old"]).ok();
+        until_voters(&cluster, 5);
+        until_tolerates(&cluster, 2);
+        let text = cluster.dfs(&["status"]).ok();
+        assert!(text.contains("note: all nodes are on loopback"), "{text}");
+        let leader = cluster.leader(0);
+        assert_survives(&mut cluster, [leader, (leader + 1) % 5]);
     }
 }

@@ -86,26 +86,6 @@ fn a_node_that_restarts_at_an_unreachable_address_is_not_healthy() {
     cluster.until_health("green", HEALTHY_WITHIN);
 }
 
-/// The leader can still dial out, so it would keep its quorum.
-#[test]
-fn a_leader_that_becomes_unreachable_hands_over() {
-    let mut cluster = Cluster::empty(&[]);
-    let link = Link::new(Shape::megabits(1_000));
-    cluster.join_behind(&link);
-    cluster.join();
-    cluster.join();
-    cluster.until_clean();
-    link.set(Shape {
-        loss: 1.0,
-        ..Shape::megabits(1_000)
-    });
-    let reason = format!("cannot be reached at {}", cluster.members[0].address);
-    until(2 * HEALTHY_WITHIN, "the status names the address", || {
-        cluster.dfs_at(1, &["status"]).stdout.contains(&reason)
-    });
-    cluster.dfs_at(1, &["mkdir", "/d"]).ok();
-}
-
 #[test]
 fn a_new_cluster_and_a_new_zone_are_reported_and_the_zone_is_kept() {
     let mut cluster = Cluster::empty(&[]);
@@ -133,5 +113,29 @@ fn the_wildcard_serves_both_versions_of_ip() {
     for host in ["127.0.0.1"].into_iter().chain(has_ipv6.then_some("[::1]")) {
         let address = format!("{host}:{port}");
         node.dfs(&["--cluster", &address, "ls", "/"]).ok();
+    }
+}
+
+mod slow {
+    use super::*;
+
+    /// The leader can still dial out, so it would keep its quorum.
+    #[test]
+    fn a_leader_that_becomes_unreachable_hands_over() {
+        let mut cluster = Cluster::empty(&[]);
+        let link = Link::new(Shape::megabits(1_000));
+        cluster.join_behind(&link);
+        cluster.join();
+        cluster.join();
+        cluster.until_clean();
+        link.set(Shape {
+            loss: 1.0,
+            ..Shape::megabits(1_000)
+        });
+        let reason = format!("cannot be reached at {}", cluster.members[0].address);
+        until(2 * HEALTHY_WITHIN, "the status names the address", || {
+            cluster.dfs_at(1, &["status"]).stdout.contains(&reason)
+        });
+        cluster.dfs_at(1, &["mkdir", "/d"]).ok();
     }
 }

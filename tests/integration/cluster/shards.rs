@@ -365,82 +365,6 @@ fn a_batch_commits_on_all_shards_or_on_none() {
     cluster.dfs(&["fsck"]).ok();
 }
 
-/// Batches write the same counter to two files in two shards while each node is killed in turn. A
-/// reader that alternates between the files must never see the counter decrease.
-#[test]
-fn no_reader_sees_a_partial_batch_while_nodes_die() {
-    let mut cluster = Cluster::start(3);
-    for at in ["/a", "/b"] {
-        cluster.dfs(&["mkdir", at]).ok();
-        cluster.dfs(&["shard", "split", at]).ok();
-    }
-    let put = |number: u64, etags: &[serde_json::Value]| {
-        let line = |(at, path): (usize, &str)| {
-            let mut op = json!({"op": "put", "path": path, "data": number.to_string()});
-            if let Some(etag) = etags.get(at) {
-                op["if_match"] = etag.clone();
-            }
-            format!("{op}\n")
-        };
-        ["/a/f", "/b/f"]
-            .into_iter()
-            .enumerate()
-            .map(line)
-            .collect::<String>()
-    };
-    cluster.write("batch", put(1, &[]).as_bytes());
-    let mut done = cluster.dfs(&["--json", "batch", "batch"]).ok();
-    let home = cluster.path("");
-    let stop = Arc::new(AtomicBool::new(false));
-    let all: Vec<_> = cluster.members.iter().map(|m| m.address.clone()).collect();
-    let all = all.join(",");
-    let run = move |args: &[&str]| {
-        let mut command = command_in(&home, args);
-        let done = command.env("DFS_CLUSTER", &all).output().unwrap();
-        let stderr = String::from_utf8_lossy(&done.stderr).into_owned();
-        assert!(done.status.success(), "{args:?}: {stderr}");
-        String::from_utf8(done.stdout).unwrap()
-    };
-    let reading = std::thread::spawn({
-        let run = run.clone();
-        let stop = stop.clone();
-        move || {
-            let mut newest = 1;
-            while !stop.load(Ordering::Relaxed) {
-                for at in ["/a/f", "/b/f"] {
-                    let seen: u64 = run(&["cat", at]).parse().unwrap();
-                    assert!(seen >= newest, "{at}: {seen} after {newest}");
-                    newest = seen;
-                }
-            }
-        }
-    });
-    let home = cluster.path("");
-    let writing = std::thread::spawn({
-        let stop = stop.clone();
-        move || {
-            let mut number = 1;
-            while !stop.load(Ordering::Relaxed) {
-                number += 1;
-                let etags = Vec::from_iter(documents(&done).iter().map(|op| op["etag"].clone()));
-                std::fs::write(home.join("batch"), put(number, &etags)).unwrap();
-                done = run(&["--json", "batch", "batch"]);
-            }
-            number
-        }
-    });
-    for index in 0..3 {
-        cluster.kill(index);
-        cluster.run(index);
-        cluster.until_health("green", HEALTHY_WITHIN);
-    }
-    stop.store(true, Ordering::Relaxed);
-    reading.join().unwrap();
-    let last = writing.join().unwrap().to_string();
-    assert_eq!(cluster.dfs(&["cat", "/a/f", "/b/f"]).ok(), last.repeat(2));
-    cluster.dfs(&["fsck"]).ok();
-}
-
 #[test]
 fn a_large_shard_is_split_automatically() {
     let cluster = Cluster::start_with(3, &[("DFS_SPLIT_ENTRIES", "10")]);
@@ -1067,6 +991,83 @@ mod slow {
         }
         cluster.assert_same_tree(2, "a/b", "/a/b");
         cluster.until_health("green", HEALTHY_WITHIN);
+        cluster.dfs(&["fsck"]).ok();
+    }
+
+    /// Batches write the same counter to two files in two shards while each node is killed in turn. A
+    /// reader that alternates between the files must never see the counter decrease.
+    #[test]
+    fn no_reader_sees_a_partial_batch_while_nodes_die() {
+        let mut cluster = Cluster::start(3);
+        for at in ["/a", "/b"] {
+            cluster.dfs(&["mkdir", at]).ok();
+            cluster.dfs(&["shard", "split", at]).ok();
+        }
+        let put = |number: u64, etags: &[serde_json::Value]| {
+            let line = |(at, path): (usize, &str)| {
+                let mut op = json!({"op": "put", "path": path, "data": number.to_string()});
+                if let Some(etag) = etags.get(at) {
+                    op["if_match"] = etag.clone();
+                }
+                format!("{op}\n")
+            };
+            ["/a/f", "/b/f"]
+                .into_iter()
+                .enumerate()
+                .map(line)
+                .collect::<String>()
+        };
+        cluster.write("batch", put(1, &[]).as_bytes());
+        let mut done = cluster.dfs(&["--json", "batch", "batch"]).ok();
+        let home = cluster.path("");
+        let stop = Arc::new(AtomicBool::new(false));
+        let all: Vec<_> = cluster.members.iter().map(|m| m.address.clone()).collect();
+        let all = all.join(",");
+        let run = move |args: &[&str]| {
+            let mut command = command_in(&home, args);
+            let done = command.env("DFS_CLUSTER", &all).output().unwrap();
+            let stderr = String::from_utf8_lossy(&done.stderr).into_owned();
+            assert!(done.status.success(), "{args:?}: {stderr}");
+            String::from_utf8(done.stdout).unwrap()
+        };
+        let reading = std::thread::spawn({
+            let run = run.clone();
+            let stop = stop.clone();
+            move || {
+                let mut newest = 1;
+                while !stop.load(Ordering::Relaxed) {
+                    for at in ["/a/f", "/b/f"] {
+                        let seen: u64 = run(&["cat", at]).parse().unwrap();
+                        assert!(seen >= newest, "{at}: {seen} after {newest}");
+                        newest = seen;
+                    }
+                }
+            }
+        });
+        let home = cluster.path("");
+        let writing = std::thread::spawn({
+            let stop = stop.clone();
+            move || {
+                let mut number = 1;
+                while !stop.load(Ordering::Relaxed) {
+                    number += 1;
+                    let etags =
+                        Vec::from_iter(documents(&done).iter().map(|op| op["etag"].clone()));
+                    std::fs::write(home.join("batch"), put(number, &etags)).unwrap();
+                    done = run(&["--json", "batch", "batch"]);
+                }
+                number
+            }
+        });
+        for index in 0..3 {
+            cluster.kill(index);
+            cluster.run(index);
+            cluster.until_health("green", HEALTHY_WITHIN);
+        }
+        stop.store(true, Ordering::Relaxed);
+        reading.join().unwrap();
+        let last = writing.join().unwrap().to_string();
+        assert_eq!(cluster.dfs(&["cat", "/a/f", "/b/f"]).ok(), last.repeat(2));
         cluster.dfs(&["fsck"]).ok();
     }
 }

@@ -276,20 +276,24 @@ fn a_second_sigterm_skips_the_leadership_transfer() {
     );
 }
 
-#[test]
-fn nodes_with_several_sockets_replicate_and_restart() {
-    let mut cluster = Cluster::start_with(3, &[("DFS_WORKERS", "8")]);
-    make_tree(&cluster, "tree", 1, 7);
-    let put = |cluster: &Cluster, to| {
-        cluster
-            .dfs(&["put", "-q", "-r", "--ack", "all", "tree", to])
-            .ok();
-    };
-    put(&cluster, "/before");
-    cluster.kill(1);
-    cluster.run(1);
-    assert_clean(&cluster);
-    make_tree(&cluster, "tree", 100, 7);
-    put(&cluster, "/after");
-    (0..3).for_each(|reader| cluster.assert_same_tree(reader, "tree", "/after"));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn nodes_with_several_sockets_replicate_and_restart() {
+        let mut cluster = Cluster::start_with(3, &[("DFS_WORKERS", "8")]);
+        make_tree(&cluster, "tree", 1, 7);
+        let put = |cluster: &Cluster, to| {
+            cluster
+                .dfs(&["put", "-q", "-r", "--ack", "all", "tree", to])
+                .ok();
+        };
+        put(&cluster, "/before");
+        cluster.kill(1);
+        cluster.run(1);
+        assert_clean(&cluster);
+        make_tree(&cluster, "tree", 100, 7);
+        put(&cluster, "/after");
+        (0..3).for_each(|reader| cluster.assert_same_tree(reader, "tree", "/after"));
+    }
 }

@@ -156,44 +156,49 @@ fn chunks_corrupted_or_lost_while_a_node_was_down_are_repaired() {
     cluster.dfs(&["fsck"]).ok();
 }
 
-/// The metadata database is overwritten with garbage, truncated, or deleted. The other nodes
-/// restore its contents, and no chunk is transferred again.
-#[test]
-fn a_node_with_a_corrupt_database_is_rebuilt_and_keeps_its_chunks() {
-    let mut cluster = with_files();
-    cluster.until_health("green", REPAIRED_WITHIN);
-    let garbage = |file: &Path| {
-        let opened = std::fs::OpenOptions::new().write(true).open(file).unwrap();
-        opened
-            .write_all_at(&bytes(9, 40 * 4_096), 2 * 4_096)
-            .unwrap();
-    };
-    let corruptions: [&dyn Fn(&Path); 3] = [&garbage, &|file| truncate(file, 3 * 4_096), &|file| {
-        std::fs::remove_file(file).unwrap()
-    }];
-    for (node, corrupt) in corruptions.into_iter().enumerate() {
-        let id = cluster.members[node].id;
-        let chunks = cluster.members[node].files("chunks").len();
-        // Stop the node cleanly, so that a flush has written the pages that the test corrupts.
-        cluster.stop(node);
-        let meta = cluster.members[node].files("meta");
-        let data = |file: &&PathBuf| file.ends_with("data.mdb");
-        corrupt(meta.iter().find(data).unwrap());
-        cluster.run(node);
-        assert_eq!(cluster.members[node].id, id, "it is the same node");
-        until(REPAIRED_WITHIN, "the node's replicas are restored", || {
-            let status = cluster.status();
-            let shards = status["shards"].as_array().unwrap().clone();
-            let has = |shard: &serde_json::Value| {
-                shard["replicas"].as_array().unwrap().contains(&id.into())
-            };
-            shards.iter().all(has)
-        });
+mod slow {
+    use super::*;
+
+    /// The metadata database is overwritten with garbage, truncated, or deleted. The other nodes
+    /// restore its contents, and no chunk is transferred again.
+    #[test]
+    fn a_node_with_a_corrupt_database_is_rebuilt_and_keeps_its_chunks() {
+        let mut cluster = with_files();
         cluster.until_health("green", REPAIRED_WITHIN);
-        let log = cluster.log(node);
-        assert!(log.contains("metadata of this node was lost"), "{log}");
-        assert_eq!(cluster.members[node].files("chunks").len(), chunks);
-        assert_reads_correct(&cluster);
-        cluster.dfs(&["fsck"]).ok();
+        let garbage = |file: &Path| {
+            let opened = std::fs::OpenOptions::new().write(true).open(file).unwrap();
+            opened
+                .write_all_at(&bytes(9, 40 * 4_096), 2 * 4_096)
+                .unwrap();
+        };
+        let corruptions: [&dyn Fn(&Path); 3] =
+            [&garbage, &|file| truncate(file, 3 * 4_096), &|file| {
+                std::fs::remove_file(file).unwrap()
+            }];
+        for (node, corrupt) in corruptions.into_iter().enumerate() {
+            let id = cluster.members[node].id;
+            let chunks = cluster.members[node].files("chunks").len();
+            // Stop the node cleanly, so that a flush has written the pages that the test corrupts.
+            cluster.stop(node);
+            let meta = cluster.members[node].files("meta");
+            let data = |file: &&PathBuf| file.ends_with("data.mdb");
+            corrupt(meta.iter().find(data).unwrap());
+            cluster.run(node);
+            assert_eq!(cluster.members[node].id, id, "it is the same node");
+            until(REPAIRED_WITHIN, "the node's replicas are restored", || {
+                let status = cluster.status();
+                let shards = status["shards"].as_array().unwrap().clone();
+                let has = |shard: &serde_json::Value| {
+                    shard["replicas"].as_array().unwrap().contains(&id.into())
+                };
+                shards.iter().all(has)
+            });
+            cluster.until_health("green", REPAIRED_WITHIN);
+            let log = cluster.log(node);
+            assert!(log.contains("metadata of this node was lost"), "{log}");
+            assert_eq!(cluster.members[node].files("chunks").len(), chunks);
+            assert_reads_correct(&cluster);
+            cluster.dfs(&["fsck"]).ok();
+        }
     }
 }

@@ -108,13 +108,6 @@ fn survive_erasure(cluster: &mut Cluster, victims: &[usize]) {
     cluster.assert_same_tree(0, "tree", "/coded/tree");
 }
 
-#[test]
-fn two_plus_one_survives_an_erased_node() {
-    let mut cluster = coded_cluster(3, "2+1");
-    write_boundary_files(&cluster, 2);
-    survive_erasure(&mut cluster, &[1]);
-}
-
 /// One node is down, and a fragment on another is corrupt.
 #[test]
 fn a_file_with_too_few_fragments_is_named_and_returns_with_a_node() {
@@ -164,5 +157,12 @@ mod slow {
         let binary = std::fs::read(program()).unwrap();
         cluster.write("tree/dfs", &binary[..binary.len().min(40 * MIB)]);
         survive_erasure(&mut cluster, &[1, 2]);
+    }
+
+    #[test]
+    fn two_plus_one_survives_an_erased_node() {
+        let mut cluster = coded_cluster(3, "2+1");
+        write_boundary_files(&cluster, 2);
+        survive_erasure(&mut cluster, &[1]);
     }
 }

@@ -94,76 +94,6 @@ fn a_leader_on_a_frozen_file_system_names_its_disk_and_recovers() {
     cluster.until_health("green", HEALTHY_WITHIN);
 }
 
-#[test]
-fn a_full_node_rejects_data_and_the_others_take_over() {
-    if !can_mount() {
-        eprintln!("SKIPPED: a full disk needs root and loop devices");
-        return;
-    }
-    let dir = tempfile::tempdir().unwrap();
-    let disk = LoopDisk::create(dir.path(), "small", DISK_MIB);
-    let mut cluster = Cluster::empty(&[]);
-    cluster.join();
-    cluster.join();
-    let full = cluster.add("n2", &free_address(), &[]);
-    cluster.members[full].data = disk.path().join("data");
-    cluster.first_start(full);
-    cluster.until_clean();
-    for at in 0..6u64 {
-        cluster.write(
-            &format!("tree/f{at}"),
-            &bytes(at, [900, 90_000, 1_500_000][at as usize % 3]),
-        );
-    }
-    cluster.dfs(&["put", "-q", "-r", "tree", "/before"]).ok();
-    cluster.until_health("green", HEALTHY_WITHIN);
-
-    // Make the full node the leader, the case in which it could reject writes for the entire
-    // cluster.
-    until(HEALTHY_WITHIN, "the node with the small disk leads", || {
-        let leader = cluster.leader(1);
-        if leader != full {
-            cluster.stop(leader);
-            cluster.run(leader);
-            cluster.until_health("green", HEALTHY_WITHIN);
-        }
-        cluster.leader(1) == full
-    });
-    // First too little space for new data, then almost none.
-    for (leave_mib, name) in [(500, "low"), (1, "none")] {
-        let _ = std::fs::remove_file(disk.path().join("filler"));
-        fill(&disk, leave_mib);
-        until(HEALTHY_WITHIN, "the status reports the full disk", || {
-            health(&cluster).contains("accepts no new data")
-        });
-        // A full disk is not corruption.
-        let found = cluster.dfs(&["fsck"]);
-        assert!(!found.stdout.contains("accepts no new data"), "{found:?}");
-        let remote = format!("/{name}");
-        for entry_node in 0..3 {
-            let to = format!("{remote}{entry_node}");
-            cluster
-                .dfs_at(entry_node, &["put", "-q", "-r", "tree", &to])
-                .ok();
-            cluster.assert_same_tree((entry_node + 1) % 3, "tree", &to);
-        }
-        cluster.dfs(&["rm", "-r", &format!("{remote}0")]).ok();
-        cluster
-            .dfs_at(full, &["rm", "-r", &format!("{remote}1")])
-            .ok();
-        cluster.assert_same_tree(0, "tree", "/before");
-    }
-    assert_eq!(cluster.try_exit_status(full), None);
-    std::fs::remove_file(disk.path().join("filler")).unwrap();
-    cluster.until_health("green", Duration::from_secs(120));
-    for reader in 0..3 {
-        cluster.assert_same_tree(reader, "tree", "/before");
-        cluster.assert_same_tree(reader, "tree", "/none2");
-    }
-    cluster.dfs(&["fsck"]).ok();
-    drop(cluster);
-}
-
 /// Builds an `LD_PRELOAD` library that shifts the wall clock by `days`. Returns `None` if it cannot
 /// be built or used.
 fn clock_skew_library(dir: &Path, days: i64) -> Option<String> {
@@ -345,4 +275,78 @@ fn a_first_node_without_a_default_route_advertises_what_its_joiner_can_reach() {
         return;
     }
     in_namespaces(NO_DEFAULT_ROUTE).ok();
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_full_node_rejects_data_and_the_others_take_over() {
+        if !can_mount() {
+            eprintln!("SKIPPED: a full disk needs root and loop devices");
+            return;
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let disk = LoopDisk::create(dir.path(), "small", DISK_MIB);
+        let mut cluster = Cluster::empty(&[]);
+        cluster.join();
+        cluster.join();
+        let full = cluster.add("n2", &free_address(), &[]);
+        cluster.members[full].data = disk.path().join("data");
+        cluster.first_start(full);
+        cluster.until_clean();
+        for at in 0..6u64 {
+            cluster.write(
+                &format!("tree/f{at}"),
+                &bytes(at, [900, 90_000, 1_500_000][at as usize % 3]),
+            );
+        }
+        cluster.dfs(&["put", "-q", "-r", "tree", "/before"]).ok();
+        cluster.until_health("green", HEALTHY_WITHIN);
+
+        // Make the full node the leader, the case in which it could reject writes for the entire
+        // cluster.
+        until(HEALTHY_WITHIN, "the node with the small disk leads", || {
+            let leader = cluster.leader(1);
+            if leader != full {
+                cluster.stop(leader);
+                cluster.run(leader);
+                cluster.until_health("green", HEALTHY_WITHIN);
+            }
+            cluster.leader(1) == full
+        });
+        // First too little space for new data, then almost none.
+        for (leave_mib, name) in [(500, "low"), (1, "none")] {
+            let _ = std::fs::remove_file(disk.path().join("filler"));
+            fill(&disk, leave_mib);
+            until(HEALTHY_WITHIN, "the status reports the full disk", || {
+                health(&cluster).contains("accepts no new data")
+            });
+            // A full disk is not corruption.
+            let found = cluster.dfs(&["fsck"]);
+            assert!(!found.stdout.contains("accepts no new data"), "{found:?}");
+            let remote = format!("/{name}");
+            for entry_node in 0..3 {
+                let to = format!("{remote}{entry_node}");
+                cluster
+                    .dfs_at(entry_node, &["put", "-q", "-r", "tree", &to])
+                    .ok();
+                cluster.assert_same_tree((entry_node + 1) % 3, "tree", &to);
+            }
+            cluster.dfs(&["rm", "-r", &format!("{remote}0")]).ok();
+            cluster
+                .dfs_at(full, &["rm", "-r", &format!("{remote}1")])
+                .ok();
+            cluster.assert_same_tree(0, "tree", "/before");
+        }
+        assert_eq!(cluster.try_exit_status(full), None);
+        std::fs::remove_file(disk.path().join("filler")).unwrap();
+        cluster.until_health("green", Duration::from_secs(120));
+        for reader in 0..3 {
+            cluster.assert_same_tree(reader, "tree", "/before");
+            cluster.assert_same_tree(reader, "tree", "/none2");
+        }
+        cluster.dfs(&["fsck"]).ok();
+        drop(cluster);
+    }
 }

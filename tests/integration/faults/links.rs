@@ -26,22 +26,6 @@ fn assert_crossed_once(carried: u64, payload: usize) {
     assert!((1.0..1.5).contains(&ratio), "{ratio} times the payload");
 }
 
-/// Each transfer takes more than twice the timeout.
-#[test]
-fn a_file_crosses_a_slow_link_once_and_outlasts_the_timeout() {
-    let link = Link::of_clients(Shape::default());
-    let cluster = cluster_behind(&link);
-    let data = bytes(1, MIB);
-    cluster.write("file", &data);
-    link.set(Shape::megabits(1));
-    link.carried();
-    cluster.dfs(&["--timeout=4s", "put", "file", "/file"]).ok();
-    assert_crossed_once(link.carried().up, MIB);
-    cluster.dfs(&["--timeout=4s", "get", "/file", "back"]).ok();
-    assert_crossed_once(link.carried().down, MIB);
-    assert!(std::fs::read(cluster.path("back")).unwrap() == data);
-}
-
 #[test]
 fn a_batch_of_small_files_outlasts_the_timeout_on_a_slow_link() {
     let link = Link::of_clients(Shape::default());
@@ -62,19 +46,6 @@ fn a_batch_of_small_files_outlasts_the_timeout_on_a_slow_link() {
         .ok();
     let tree = |name| crate::support::tree(&cluster.path(name));
     assert!(tree("tree") == tree("back"));
-}
-
-/// The client's own link is fast, so it hears only the progress reports of the node.
-#[test]
-fn a_put_waits_for_a_slow_link_between_the_nodes() {
-    let link = Link::of_nodes(Shape::default());
-    let cluster = cluster_behind(&link);
-    cluster.write("file", &bytes(1, 6 * MIB));
-    link.set(Shape::megabits(8));
-    link.carried();
-    let put = ["--timeout=4s", "put", "--ack=all", "file", "/file"];
-    cluster.dfs(&put).ok();
-    assert_crossed_once(link.carried().up, 2 * 6 * MIB);
 }
 
 /// The inline files make a log entry, and the others embedded chunks, that each take longer to send
@@ -175,5 +146,34 @@ mod slow {
         assert_crossed_once(link.carried().up, payload);
         cluster.assert_same_tree(0, "tree", "/tree");
         assert_crossed_once(link.carried().down, payload);
+    }
+
+    /// Each transfer takes more than twice the timeout.
+    #[test]
+    fn a_file_crosses_a_slow_link_once_and_outlasts_the_timeout() {
+        let link = Link::of_clients(Shape::default());
+        let cluster = cluster_behind(&link);
+        let data = bytes(1, MIB);
+        cluster.write("file", &data);
+        link.set(Shape::megabits(1));
+        link.carried();
+        cluster.dfs(&["--timeout=4s", "put", "file", "/file"]).ok();
+        assert_crossed_once(link.carried().up, MIB);
+        cluster.dfs(&["--timeout=4s", "get", "/file", "back"]).ok();
+        assert_crossed_once(link.carried().down, MIB);
+        assert!(std::fs::read(cluster.path("back")).unwrap() == data);
+    }
+
+    /// The client's own link is fast, so it hears only the progress reports of the node.
+    #[test]
+    fn a_put_waits_for_a_slow_link_between_the_nodes() {
+        let link = Link::of_nodes(Shape::default());
+        let cluster = cluster_behind(&link);
+        cluster.write("file", &bytes(1, 6 * MIB));
+        link.set(Shape::megabits(8));
+        link.carried();
+        let put = ["--timeout=4s", "put", "--ack=all", "file", "/file"];
+        cluster.dfs(&put).ok();
+        assert_crossed_once(link.carried().up, 2 * 6 * MIB);
     }
 }

@@ -204,66 +204,6 @@ fn a_survivor_without_the_root_group_and_the_cas_key_is_recovered() {
 }
 
 #[test]
-fn a_shard_without_survivors_restarts_empty_and_its_child_is_found() {
-    let mut cluster = Cluster::start_with(5, &[("DFS_MAX_FAILURES", "1")]);
-    cluster.dfs(&["mkdir", "-p", "/gone/child/kept"]).ok();
-    cluster.dfs(&["shard", "split", "/gone"]).ok();
-    cluster.dfs(&["shard", "split", "/gone/child"]).ok();
-    cluster.dfs(&["snapshot", "create", "/", "s"]).ok();
-    // So many chunks that some belong only on the three lost nodes.
-    for nth in 0..150 {
-        cluster.write(&format!("many/{nth}"), &bytes(nth, 20_000));
-    }
-    cluster.dfs(&["put", "-q", "-r", "many", "/many"]).ok();
-    let mut lost = BTreeSet::new();
-    until(HEALTHY_WITHIN, "only /gone depends on its nodes", || {
-        let root = replicas_of(&cluster, "(root group)");
-        lost = replicas_of(&cluster, "/gone");
-        let outside: BTreeSet<u64> = (1..=5).filter(|node| !root.contains(node)).collect();
-        // `/` must keep its quorum, and `/gone/child` one replica.
-        let clash = [(1, "/", 2), (3, "/gone/child", 1)].into_iter();
-        let mut clash =
-            clash.filter(|(_, dir, left)| (&replicas_of(&cluster, dir) - &lost).len() < *left);
-        let (shard, to) = match (&outside - &lost, clash.next()) {
-            (missing, _) if !missing.is_empty() => (2, outside),
-            (_, Some((shard, ..))) => (shard, &root - &lost),
-            (_, None) => return lost.len() == 3,
-        };
-        let shard = shard.to_string();
-        let to = comma_separated(&to);
-        cluster.dfs(&["shard", "move", &shard, "--to", &to]);
-        false
-    });
-    assert_eq!(cluster.dfs(&["ls", "/.snap/s/gone/child"]).ok(), "kept/\n");
-    let indexes: Vec<usize> = lost.iter().map(|id| *id as usize - 1).collect();
-    erase(&mut cluster, &indexes);
-    until(HEALTHY_WITHIN, "the other snapshots are listed", || {
-        let listed = cluster.dfs(&["--timeout", "2s", "snapshot", "ls", "-r", "/"]);
-        listed.status == 10 && listed.stdout.contains("manual") && listed.stderr.contains("/gone")
-    });
-    let lost = comma_separated(&lost);
-    let plan = cluster.dfs(&["recover", "--lost", &lost, "--dry-run"]).ok();
-    assert!(plan.contains("(/gone): has no surviving replica"), "{plan}");
-    assert!(!plan.contains("the root group"), "{plan}");
-    recover(&cluster, &lost);
-    assert_eq!(cluster.dfs(&["ls", "/gone"]).ok(), "");
-    assert_eq!(cluster.dfs(&["ls", "/lost+found/shard-3"]).ok(), "kept/\n");
-    assert_writable(&cluster, "/gone/new");
-    let checked = cluster.dfs(&["fsck"]);
-    let names_file = |line: &str| line.contains("/many/") && line.ends_with("is missing");
-    let found = checked.stdout + &checked.stderr;
-    assert!(found.lines().any(names_file), "{found}");
-    assert!(
-        found.contains("/.snap/s: the snapshot is corrupt"),
-        "{found}"
-    );
-    cluster.dfs(&["ls", "/.snap/s/gone"]).fails(8);
-    until(HEALTHY_WITHIN, "the status names the corruption", || {
-        cluster.status().to_string().contains("snapshot_corrupt")
-    });
-}
-
-#[test]
 fn a_log_that_is_corrupt_on_all_replicas_is_opened() {
     let mut cluster = Cluster::start_with(3, &[("DFS_FLUSH_AFTER", "1h")]);
     for dir in ["/before", "/the-corrupt-entry", "/after", "/the-last-entry"] {
@@ -329,5 +269,67 @@ mod slow {
         let saved = [3, 4].map(|node| cluster.members[node].files("set-aside").len());
         assert!(saved[0] + saved[1] >= 3, "{saved:?}");
         cluster.dfs(&["recover", "--finish"]).ok();
+    }
+
+    #[test]
+    fn a_shard_without_survivors_restarts_empty_and_its_child_is_found() {
+        let mut cluster = Cluster::start_with(5, &[("DFS_MAX_FAILURES", "1")]);
+        cluster.dfs(&["mkdir", "-p", "/gone/child/kept"]).ok();
+        cluster.dfs(&["shard", "split", "/gone"]).ok();
+        cluster.dfs(&["shard", "split", "/gone/child"]).ok();
+        cluster.dfs(&["snapshot", "create", "/", "s"]).ok();
+        // So many chunks that some belong only on the three lost nodes.
+        for nth in 0..150 {
+            cluster.write(&format!("many/{nth}"), &bytes(nth, 20_000));
+        }
+        cluster.dfs(&["put", "-q", "-r", "many", "/many"]).ok();
+        let mut lost = BTreeSet::new();
+        until(HEALTHY_WITHIN, "only /gone depends on its nodes", || {
+            let root = replicas_of(&cluster, "(root group)");
+            lost = replicas_of(&cluster, "/gone");
+            let outside: BTreeSet<u64> = (1..=5).filter(|node| !root.contains(node)).collect();
+            // `/` must keep its quorum, and `/gone/child` one replica.
+            let clash = [(1, "/", 2), (3, "/gone/child", 1)].into_iter();
+            let mut clash =
+                clash.filter(|(_, dir, left)| (&replicas_of(&cluster, dir) - &lost).len() < *left);
+            let (shard, to) = match (&outside - &lost, clash.next()) {
+                (missing, _) if !missing.is_empty() => (2, outside),
+                (_, Some((shard, ..))) => (shard, &root - &lost),
+                (_, None) => return lost.len() == 3,
+            };
+            let shard = shard.to_string();
+            let to = comma_separated(&to);
+            cluster.dfs(&["shard", "move", &shard, "--to", &to]);
+            false
+        });
+        assert_eq!(cluster.dfs(&["ls", "/.snap/s/gone/child"]).ok(), "kept/\n");
+        let indexes: Vec<usize> = lost.iter().map(|id| *id as usize - 1).collect();
+        erase(&mut cluster, &indexes);
+        until(HEALTHY_WITHIN, "the other snapshots are listed", || {
+            let listed = cluster.dfs(&["--timeout", "2s", "snapshot", "ls", "-r", "/"]);
+            listed.status == 10
+                && listed.stdout.contains("manual")
+                && listed.stderr.contains("/gone")
+        });
+        let lost = comma_separated(&lost);
+        let plan = cluster.dfs(&["recover", "--lost", &lost, "--dry-run"]).ok();
+        assert!(plan.contains("(/gone): has no surviving replica"), "{plan}");
+        assert!(!plan.contains("the root group"), "{plan}");
+        recover(&cluster, &lost);
+        assert_eq!(cluster.dfs(&["ls", "/gone"]).ok(), "");
+        assert_eq!(cluster.dfs(&["ls", "/lost+found/shard-3"]).ok(), "kept/\n");
+        assert_writable(&cluster, "/gone/new");
+        let checked = cluster.dfs(&["fsck"]);
+        let names_file = |line: &str| line.contains("/many/") && line.ends_with("is missing");
+        let found = checked.stdout + &checked.stderr;
+        assert!(found.lines().any(names_file), "{found}");
+        assert!(
+            found.contains("/.snap/s: the snapshot is corrupt"),
+            "{found}"
+        );
+        cluster.dfs(&["ls", "/.snap/s/gone"]).fails(8);
+        until(HEALTHY_WITHIN, "the status names the corruption", || {
+            cluster.status().to_string().contains("snapshot_corrupt")
+        });
     }
 }

@@ -52,81 +52,6 @@ async fn interrupt_at(source: &Node, target: &Node, entry: &str) {
     }
 }
 
-/// Follows `docs/guide/operate/mirror.md`.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_runbook_fails_over_and_back_and_sends_only_changes() {
-    let [mut a, b] = two_sites();
-    let client = connect(&a).await;
-    put_tree(&a, &client).await;
-    assert_eq!(mirror(&a, "--dry-run /t /m").json()["copied"], 11);
-    dfs(&b, "stat /m").fails(3);
-    let first = mirror(&a, "/t /m").json();
-    assert_eq!(first["base"], Value::Null);
-    assert_eq!(state_of(&b, "/m"), state_of(&a, "/t"));
-    assert_eq!(
-        s3_etag(&connect(&b).await, "/m/gone/object").await,
-        Some(S3_ETAG)
-    );
-    assert_eq!(
-        client
-            .snapshots()
-            .list(&path("/t"))
-            .await
-            .unwrap()
-            .copies
-            .len(),
-        1
-    );
-
-    // Of a file that was renamed and edited, only one verification group is new.
-    change_tree(&a);
-    let mut file = client
-        .files()
-        .open(&path("/t/a-large"), &HandleOptions::default())
-        .await
-        .unwrap();
-    file.write_at(600_000, b"edit").await.unwrap();
-    file.commit().await.unwrap();
-    let second = mirror(&a, "/t /m").json();
-    assert_eq!(second["base"], first["snapshot"]);
-    assert!(second["sent_bytes"].as_u64().unwrap() < 70_000, "{second}");
-    let mirrored = state_of(&a, "/t");
-    assert_eq!(state_of(&b, "/m"), mirrored);
-    assert!(dfs(&b, "policy get /m/empty").ok().contains("77"));
-
-    // Site A fails in the middle of a run.
-    script(&a, "rm /t/program; put text /t/late/");
-    interrupt_at(&a, &b, "late").await;
-    a.kill();
-    let newest = mirror_snapshots(&b, "/m").pop().unwrap();
-    script(&b, &format!("snapshot rollback /m {newest}"));
-    assert_eq!(state_of(&b, "/m"), mirrored);
-    script(&b, "append text /m/a-large; put text /m/work");
-
-    a.run();
-    mirror(&a, "/t /m").fails(4);
-    mirror(&b, "--keep 1 /m /t").fails(4);
-    let back = mirror(&b, "--force --keep 1 /m /t").json();
-    assert_eq!(back["base"], newest);
-    assert!(back["sent_bytes"].as_u64().unwrap() < 70_000, "{back}");
-    script(
-        &a,
-        &format!("stat /t/.snap/{}/late/text", text(&back["saved_as"])),
-    );
-    script(&b, "append text /m/work");
-    assert_eq!(mirror(&b, "--keep 1 /m /t").json()["copied"], 1);
-    assert_eq!(state_of(&a, "/t"), state_of(&b, "/m"));
-
-    script(&a, "put text /t/again");
-    let last = mirror(&a, "/t /m").json();
-    assert_eq!(last["copied"], 1);
-    assert_eq!(mirror_snapshots(&a, "/t"), [text(&last["snapshot"])]);
-    assert_eq!(
-        mirror_snapshots(&b, "/m"),
-        [text(&last["base"]), text(&last["snapshot"])]
-    );
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_resumes_and_never_overwrites_another_writer() {
     let [a, b] = two_sites();
@@ -284,4 +209,83 @@ async fn a_mirror_gives_up_while_another_holds_its_target() {
     lock.release().await.unwrap();
     script(&node, line);
     assert_eq!(dfs(&node, "ls /m").ok(), "d/\n");
+}
+
+mod slow {
+    use super::*;
+
+    /// Follows `docs/guide/operate/mirror.md`.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_runbook_fails_over_and_back_and_sends_only_changes() {
+        let [mut a, b] = two_sites();
+        let client = connect(&a).await;
+        put_tree(&a, &client).await;
+        assert_eq!(mirror(&a, "--dry-run /t /m").json()["copied"], 11);
+        dfs(&b, "stat /m").fails(3);
+        let first = mirror(&a, "/t /m").json();
+        assert_eq!(first["base"], Value::Null);
+        assert_eq!(state_of(&b, "/m"), state_of(&a, "/t"));
+        assert_eq!(
+            s3_etag(&connect(&b).await, "/m/gone/object").await,
+            Some(S3_ETAG)
+        );
+        assert_eq!(
+            client
+                .snapshots()
+                .list(&path("/t"))
+                .await
+                .unwrap()
+                .copies
+                .len(),
+            1
+        );
+
+        // Of a file that was renamed and edited, only one verification group is new.
+        change_tree(&a);
+        let mut file = client
+            .files()
+            .open(&path("/t/a-large"), &HandleOptions::default())
+            .await
+            .unwrap();
+        file.write_at(600_000, b"edit").await.unwrap();
+        file.commit().await.unwrap();
+        let second = mirror(&a, "/t /m").json();
+        assert_eq!(second["base"], first["snapshot"]);
+        assert!(second["sent_bytes"].as_u64().unwrap() < 70_000, "{second}");
+        let mirrored = state_of(&a, "/t");
+        assert_eq!(state_of(&b, "/m"), mirrored);
+        assert!(dfs(&b, "policy get /m/empty").ok().contains("77"));
+
+        // Site A fails in the middle of a run.
+        script(&a, "rm /t/program; put text /t/late/");
+        interrupt_at(&a, &b, "late").await;
+        a.kill();
+        let newest = mirror_snapshots(&b, "/m").pop().unwrap();
+        script(&b, &format!("snapshot rollback /m {newest}"));
+        assert_eq!(state_of(&b, "/m"), mirrored);
+        script(&b, "append text /m/a-large; put text /m/work");
+
+        a.run();
+        mirror(&a, "/t /m").fails(4);
+        mirror(&b, "--keep 1 /m /t").fails(4);
+        let back = mirror(&b, "--force --keep 1 /m /t").json();
+        assert_eq!(back["base"], newest);
+        assert!(back["sent_bytes"].as_u64().unwrap() < 70_000, "{back}");
+        script(
+            &a,
+            &format!("stat /t/.snap/{}/late/text", text(&back["saved_as"])),
+        );
+        script(&b, "append text /m/work");
+        assert_eq!(mirror(&b, "--keep 1 /m /t").json()["copied"], 1);
+        assert_eq!(state_of(&a, "/t"), state_of(&b, "/m"));
+
+        script(&a, "put text /t/again");
+        let last = mirror(&a, "/t /m").json();
+        assert_eq!(last["copied"], 1);
+        assert_eq!(mirror_snapshots(&a, "/t"), [text(&last["snapshot"])]);
+        assert_eq!(
+            mirror_snapshots(&b, "/m"),
+            [text(&last["base"]), text(&last["snapshot"])]
+        );
+    }
 }
