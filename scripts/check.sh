@@ -43,7 +43,7 @@ check_sources() {
 # --examples, which gives the dependencies the same features.
 check_rustdoc() {
     RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver \
-        CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ RUSTDOCFLAGS=-Dwarnings \
+        CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ RUSTDOC=$PWD/scripts/rustdoc-wrapper.sh \
         cargo_ci doc --workspace --no-deps --document-private-items --lib --examples
 }
 
