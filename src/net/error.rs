@@ -54,10 +54,12 @@ pub(crate) mod abort {
 mod alert {
     pub(crate) const UNSUPPORTED_CERTIFICATE: u64 = 43;
     pub(crate) const CERTIFICATE_EXPIRED: u64 = 45;
+    /// Sent only by a node that is not in a cluster yet.
+    pub(crate) const ACCESS_DENIED: u64 = 49;
     pub(crate) const NO_APPLICATION_PROTOCOL: u64 = 120;
     /// All alerts that reject a certificate: bad, unsupported, revoked, expired, unknown, unknown
-    /// CA, access denied, bad signature, missing.
-    pub(crate) const CERTIFICATE_ALERTS: [u64; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
+    /// CA, bad signature, missing.
+    pub(crate) const CERTIFICATE_ALERTS: [u64; 8] = [42, 43, 44, 45, 46, 48, 51, 116];
 }
 
 /// Converts a failed or lost connection to `remote` into an error.
@@ -170,10 +172,11 @@ fn from_alert(alert: u64, remote: SocketAddr, side: Side) -> Error {
             "cannot reach {remote} (the node uses another version of the protocol)"
         ))
         .because(Reason::OtherProtocol)
-        .hint(
-            "use the same version of dfs on both sides (see docs/guide/operate/upgrade.md); if the \
-             node is new, wait until it has joined",
-),
+        .hint("use the same version of dfs on both sides (see docs/guide/operate/upgrade.md)"),
+        (alert::ACCESS_DENIED, _) => Error::unavailable(format!(
+            "cannot reach {remote} (the node has not joined a cluster yet)"
+        ))
+        .hint("its log says what it waits for"),
         (alert, Side::Remote) if alert::CERTIFICATE_ALERTS.contains(&alert) => denied(format!(
             "{remote} is not trusted (the node belongs to another cluster than this identity)"
         ))

@@ -4,7 +4,7 @@ use crate::connection::Connection;
 use crate::peer::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE};
 use crate::tests::support::{Ca, VALID, WAIT, client, connect, node_peer, server, server_with};
 use crate::tls::config::{ClientTls, ServerTls};
-use dfs_core::error::{Code, Error};
+use dfs_core::error::{Code, Error, Reason};
 use dfs_core::types::{CaPin, ClusterId, Credentials};
 
 fn pinned(ca: &Ca) -> ClientTls {
@@ -90,6 +90,23 @@ async fn a_pin_is_for_joining_only() {
         let error = connect(&server, alpn, &pinned(&ca)).await.unwrap_err();
         assert_eq!(error.code, Code::Usage, "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_node_that_has_not_joined_is_not_taken_for_another_cluster_or_version() {
+    let temporary = Ca::new(2);
+    let tls = ServerTls::new(&temporary.node(1)).unwrap();
+    let server = server_with(tls.only_for_joining()).await;
+    let member = ClientTls::new(&Ca::new(1).node(2)).unwrap();
+    for alpn in [ALPN_CLIENT, ALPN_NODE] {
+        let error = connect(&server, alpn, &member).await.unwrap_err();
+        assert_eq!((error.code, error.reason), (Code::Unavailable, None));
+        assert!(error.message.contains("has not joined"), "{error}");
+    }
+    let error = connect(&server, b"dfs-join/2", &member).await.unwrap_err();
+    assert!(error.is(Reason::OtherProtocol), "{error}");
+    let dial_back = pinned(&temporary);
+    connect(&server, ALPN_JOIN, &dial_back).await.unwrap();
 }
 
 #[tokio::test]

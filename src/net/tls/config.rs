@@ -79,11 +79,11 @@ impl ServerTls {
         Ok(ServerTls { config, secret })
     }
 
-    /// Limits the configuration to `dfs-join/3`. Other handshakes fail as `unavailable`, before the
-    /// peer has seen the certificate.
+    /// Limits the configuration to `dfs-join/3`. Handshakes of clients and members fail as
+    /// `unavailable`, before the peer has seen the certificate.
     #[must_use]
     pub fn only_for_joining(mut self) -> ServerTls {
-        self.config.alpn_protocols = vec![ALPN_JOIN.to_vec()];
+        self.config.cert_resolver = Arc::new(JoinOnlyResolver(self.config.cert_resolver));
         self
     }
 
@@ -262,5 +262,20 @@ impl ResolvesServerCert for CertResolver {
         } else {
             self.plain.clone()
         })
+    }
+}
+
+/// Has no certificate for clients and members, which rustls reports with the alert `access_denied`.
+/// If their protocols were not offered instead, they would take the node for another version.
+#[derive(Debug)]
+struct JoinOnlyResolver(Arc<dyn ResolvesServerCert>);
+
+impl ResolvesServerCert for JoinOnlyResolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let needs_cluster = |protocol| [ALPN_NODE, ALPN_CLIENT].contains(&protocol);
+        if hello.alpn().into_iter().flatten().any(needs_cluster) {
+            return None;
+        }
+        self.0.resolve(hello)
     }
 }

@@ -132,7 +132,7 @@ impl ServerCertVerifier for ServerVerifier {
         )?;
         match verify_subject(end_entity, cluster)? {
             Subject::Node(_) => Ok(verified),
-            Subject::User { .. } => Err(CertificateError::ApplicationVerificationFailure.into()),
+            Subject::User { .. } => Err(CertificateError::NotValidForName.into()),
         }
     }
 
@@ -235,7 +235,7 @@ impl ClientCertVerifier for ClientVerifier {
 fn verify_subject(der: &CertificateDer<'_>, cluster: ClusterId) -> Result<Subject, rustls::Error> {
     match CertificateInfo::read(der) {
         Ok(info) if info.cluster == cluster => Ok(info.subject),
-        _ => Err(CertificateError::ApplicationVerificationFailure.into()),
+        _ => Err(CertificateError::NotValidForName.into()),
     }
 }
 

@@ -161,6 +161,9 @@ def test_a_wiped_founder_creates_nothing_while_the_others_are_down_or_reject_it(
     third.kill()
     wipe(founder)
     start_waiting(founder, f"waiting for {third.listen}")
+    assert (
+        b"has not joined" in site.dfs("--cluster", founder.listen, "--timeout=3s", "ls", "/", status=6).stderr
+    )
     assert founder.stop() == 0
     second.start()
     start_waiting(founder, "quorum")
