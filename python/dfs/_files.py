@@ -369,7 +369,7 @@ class Writer(_File):
 class TextWriter(io.TextIOWrapper):
     """A text file that is stored or discarded like its `buffer`, which is a `Writer`."""
 
-    buffer: Writer
+    buffer: Writer  # type: ignore[assignment]  # It has no `name`.
 
     def commit(self) -> None:
         """See `Writer.commit`."""
