@@ -278,5 +278,5 @@ def test_a_line_of_fstab_mounts_once_and_allows_no_set_id_bits(new_mount, namesp
     mounted, unknown = in_namespace(mount, script).splitlines()
     assert {"nosuid", "nodev", "allow_other"} <= set(mounted.split(","))
     assert "unknown mount option `frob`" in unknown
-    assert "mounted dfs:" in mount.log()
+    assert f"mounted {mount.remote}" in mount.log()
     assert (b / "file").read_text() == "content\n"
