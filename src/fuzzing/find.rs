@@ -1,6 +1,7 @@
 //! The fuzz target for searches: a shard serves any request. Its messages also seed the wire targets.
 
 use crate::samples::{USER, file, name, path};
+use dfs_access::User;
 use dfs_core::error::Reason;
 use dfs_core::types::{FileId, Gid, Kind, WallTime};
 use dfs_proto::{
@@ -17,11 +18,11 @@ pub(crate) fn find(shard: &dyn KeyspaceRead, bytes: &[u8]) {
         return;
     };
     for admin in [false, true] {
-        let user = Principal {
+        let user = Principal::from(User {
             uid: USER,
             admin,
-            ..Principal::default()
-        };
+            ..User::default()
+        });
         let Ok(page) = UserView::new(shard, &user).find(&request) else {
             continue;
         };

@@ -1,6 +1,7 @@
 //! Well-formed values from which the targets build their seed inputs.
 
 use bytes::Bytes;
+use dfs_access::User;
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{
     AccessTime, Attrs, BlobId, ChunkHash, ChunkRange, ClusterIncarnation, Content, Device, DfsPath,
@@ -250,12 +251,12 @@ pub(crate) fn request_of(seq: u64, ops: Vec<Op>) -> Request {
             ops,
             extensions: Extensions::default(),
         },
-        user: Principal {
+        user: Principal::from(User {
             uid: USER,
             gid: Gid(1_000),
             groups: vec![Gid(50)],
             admin: true,
-        },
+        }),
         pinned_at: Some(ShardTime(1)),
         cross_shard: Default::default(),
     }

@@ -10,6 +10,7 @@ use crate::samples::{
 use crate::sharing::{access_key, lease_ops, lock_token, rate_limits, sample_leases};
 use crate::wire::round_trip;
 use bytes::Bytes;
+use dfs_access::User;
 use dfs_core::codec;
 use dfs_core::limits::PAGE_EXTENTS_MAX;
 use dfs_core::types::{
@@ -282,7 +283,7 @@ pub(crate) fn command_lists() -> Vec<Vec<u8>> {
     atomic.mutation.atomic = true;
     let fenced = put("/locked", "text", Precondition::Absent);
     let mut of_user = request_of(1, [vec![fenced], ops(), lease_ops()].concat());
-    of_user.user.admin = false;
+    of_user.user.user.admin = false;
     (of_user.mutation.extensions).set(&LockTokens(vec![lock_token()]));
     let steps = [
         vec![import_step()],
@@ -458,11 +459,11 @@ fn read_everything(keyspace: &MemoryKeyspace) {
 
 /// Runs the reads that check the permissions of an ordinary user.
 fn read_as_user(keyspace: &MemoryKeyspace, path: DfsPath) {
-    let user = Principal {
+    let user = Principal::from(User {
         uid: USER,
         admin: false,
-        ..Principal::default()
-    };
+        ..User::default()
+    });
     let _ = read::UserView::new(keyspace, &user).validator(&path, true);
     for scope in [LockScope::Name, LockScope::Entries] {
         let _ = leases::lock_on(keyspace, &user, &path, scope, ShardTime(1));

@@ -4,6 +4,7 @@
 use crate::samples::USER;
 use crate::sharing::{change_page, position, watch_requests};
 use crate::state::sample_shard;
+use dfs_access::User;
 use dfs_core::codec;
 use dfs_core::types::{ClusterId, GroupId, Revision};
 use dfs_proto::watch::{
@@ -25,11 +26,11 @@ pub(crate) fn watch(bytes: &[u8]) {
 
 /// A page must be in order, and within the revisions that it claims.
 fn serve(WatchRequest { scope, query, .. }: &WatchRequest) {
-    let user = Principal {
+    let user = Principal::from(User {
         uid: USER,
         admin: false,
-        ..Principal::default()
-    };
+        ..User::default()
+    });
     match *query {
         WatchQuery::Poll { after, .. } | WatchQuery::CatchUp { after } => {
             if let Ok(page) = dfs_shard::watch::changes(sample_shard(), &user, scope, after) {

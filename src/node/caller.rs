@@ -1,5 +1,6 @@
 //! The user behind a client request, and how errors are presented to that user.
 
+use dfs_access::User;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{CaGeneration, DfsPath, Gid, Uid};
 use dfs_net::Account;
@@ -95,12 +96,12 @@ impl Caller {
 
     /// Returns the caller as a shard's log records it.
     pub fn principal(&self) -> Principal {
-        Principal {
+        Principal::from(User {
             uid: self.uid,
             gid: self.gid,
             groups: self.groups.clone(),
             admin: self.admin,
-        }
+        })
     }
 
     /// Describes the caller's read of these paths, for the check against write delegations.

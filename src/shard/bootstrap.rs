@@ -6,6 +6,7 @@ use crate::schema::records::{DirRecord, Header, IdRange, STATE_MACHINE_VERSION, 
 use crate::state::caller::Caller;
 use crate::state::dir_delta::attrs_hash;
 use crate::state::entries::new_dir;
+use dfs_access::DirSettings;
 use dfs_core::types::{
     ClusterIncarnation, Extensions, FileId, GroupId, Inode, Policy, Revision, ShardTime, Timestamp,
 };
@@ -32,7 +33,10 @@ pub(crate) fn first_records(
 ) -> (Header, DirRecord) {
     let admin = Principal::default();
     let mut root = DirRecord {
-        policy,
+        settings: DirSettings {
+            policy,
+            ..DirSettings::default()
+        },
         ..new_dir(&Caller::new(&admin, wall), inode)
     };
     root.attrs.id = id;

@@ -13,6 +13,7 @@ use crate::state::subtree::{self, SubtreeIter};
 use crate::state::write_batch::WriteBatch;
 use crate::{apply, check, read};
 use bytes::Bytes;
+use dfs_access::User;
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
@@ -328,29 +329,29 @@ impl TestShard {
 
 /// Returns an ordinary user: uid 1000, in the groups 1000 and 50.
 pub fn ann() -> Principal {
-    Principal {
+    Principal::from(User {
         uid: Uid(1_000),
         gid: Gid(1_000),
         groups: vec![Gid(50)],
         admin: false,
-    }
+    })
 }
 
 /// Returns another ordinary user: uid 1001, in the groups 1001 and 50.
 pub fn bob() -> Principal {
-    Principal {
+    Principal::from(User {
         uid: Uid(1_001),
         gid: Gid(1_001),
-        ..ann()
-    }
+        ..ann().user
+    })
 }
 
 /// Returns the first administrator.
 pub fn admin() -> Principal {
-    Principal {
+    Principal::from(User {
         admin: true,
-        ..Principal::default()
-    }
+        ..User::default()
+    })
 }
 
 /// Parses a path that is known to be valid.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// docs/architecture.md shows the same layers.
 const LAYERS: &[&[&str]] = &[
     &["core"],
+    &["access"],
     &["env", "proto", "ring"],
     &["store", "net", "identity"],
     &["raft", "shard", "root"],

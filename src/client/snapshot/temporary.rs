@@ -128,7 +128,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_snapshot_is_renewed_across_an_outage_until_its_guard_is_dropped() {
         let cluster = TestCluster::one();
-        cluster.state().shard.user.admin = true;
+        cluster.state().shard.user.user.admin = true;
         let client = cluster.client(None).await;
         let root = DfsPath::root();
         let created = client

@@ -73,6 +73,7 @@ impl Reason {
             R::DelegationRevoked => Code::Conflict,
             R::Delegated { .. } => Code::Busy,
             R::Watch(why) => why.code(),
+            R::Access(_) => Code::Denied,
             R::Versioning(why) => why.code(),
             R::HashMismatch => Code::Corrupt,
             R::BadProof

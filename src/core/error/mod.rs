@@ -13,6 +13,7 @@
 //! - `watch`: the reasons for which a watch ends.
 //! - `wording`: the message and hint for each reason.
 
+mod access;
 mod classify;
 mod code;
 mod reason;
@@ -22,6 +23,7 @@ mod versioning;
 mod watch;
 mod wording;
 
+pub use access::AccessReason;
 pub use code::Code;
 pub use reason::{Invalid, Reason};
 pub use report::{Error, Result};

@@ -7,6 +7,7 @@
 //! code | length of the detail | detail: the position of the variant, and its fields
 //! ```
 
+use crate::error::access::AccessReason;
 use crate::error::code::Code;
 use crate::error::versioning::VersioningReason;
 use crate::error::watch::WatchEnd;
@@ -340,6 +341,9 @@ pub enum Reason {
         shard: GroupId,
         fence: u64,
     },
+
+    // --- policies, scopes and ceilings ---
+    Access(AccessReason),
 }
 
 /// How a request is malformed.
@@ -387,6 +391,12 @@ impl Reason {
             | Reason::Replaced { current } => Some(current),
             _ => None,
         }
+    }
+}
+
+impl From<AccessReason> for Reason {
+    fn from(reason: AccessReason) -> Reason {
+        Reason::Access(reason)
     }
 }
 

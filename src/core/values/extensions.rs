@@ -1,7 +1,7 @@
 //! A tagged list of optional fields. Postcard structs cannot grow, so the records that are likely
 //! to need more fields end in such a list. An absent field costs nothing.
 
-use crate::values::ids::{ClusterIncarnation, FileVersion, UploadId};
+use crate::values::ids::{ClusterIncarnation, FileVersion, Uid, UploadId};
 use crate::values::time::Timestamp;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -141,6 +141,15 @@ pub struct Generation {
 
 impl Extension for Generation {
     const TAG: u16 = 65;
+}
+
+/// The user against whose quota a version or directory counts instead of its owner's: the one who has
+/// written it under a bucket's grant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChargedTo(pub Uid);
+
+impl Extension for ChargedTo {
+    const TAG: u16 = 68;
 }
 
 /// The number of names of a file with hard links: 2 to `LINKS_MAX`.

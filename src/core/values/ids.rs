@@ -71,6 +71,14 @@ number! {
     /// A numeric user id. The first administrator is 0. Files may have ids that no user has.
     Uid(u32)
 }
+
+impl Uid {
+    /// The author of what is written without a signature. No account can have it.
+    pub const ANONYMOUS: Uid = Uid(u32::MAX - 2);
+    /// The author of what lifecycle rules delete. No account can have it.
+    pub const LIFECYCLE: Uid = Uid(u32::MAX - 3);
+}
+
 number! {
     /// A numeric group id. The first administrator's group is 0.
     Gid(u32)

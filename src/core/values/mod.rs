@@ -10,6 +10,7 @@
 //! | `policy` | the settings that a directory passes down |
 //! | `versioning` | version ids, retentions and legal holds |
 //! | `quota` | the limits of a directory or a user, and the usage that counts against them |
+//! | `key_action`, `policy_action` | the actions that access keys and bucket policies name |
 //! | `levels` | durability of writes and freshness of reads |
 //! | `feature_level` | what a node, a client or a cluster understands |
 
@@ -21,8 +22,10 @@ mod feature_level;
 mod file;
 mod fragment;
 mod ids;
+mod key_action;
 mod levels;
 mod policy;
+mod policy_action;
 mod quota;
 mod redundancy;
 mod time;
@@ -32,8 +35,8 @@ mod xattrs;
 pub use attrs::{Attrs, Kind, MODE_BITS, SET_ID_BITS};
 pub use etag::{ETag, Precondition, Replacement};
 pub use extensions::{
-    AccessTime, ChangedRanges, ErasedVersions, Extension, Extensions, Generation, ImportedFrom,
-    LinkCount, MultipartUpload, S3Checksum,
+    AccessTime, ChangedRanges, ChargedTo, ErasedVersions, Extension, Extensions, Generation,
+    ImportedFrom, LinkCount, MultipartUpload, S3Checksum,
 };
 pub use extent::{ChunkId, ChunkRange, Extent, PageRef};
 pub use feature_level::{Feature, FeatureLevel};
@@ -45,8 +48,10 @@ pub use ids::{
     PinId, ReplicaId, Revision, SessionId, SessionSlot, ShardTime, SnapshotId, TxnId, Uid,
     UploadId, WallTime,
 };
+pub use key_action::KeyAction;
 pub use levels::{Ack, ReadLevel, ShardIndex};
 pub use policy::{Compression, OverwriteRule, Policy, Settings};
+pub use policy_action::PolicyAction;
 pub use quota::{Quota, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, QuotaUnit, Usage};
 pub use redundancy::Redundancy;
 pub use time::Timestamp;

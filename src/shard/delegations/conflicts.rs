@@ -110,10 +110,11 @@ pub(crate) fn has_writer_below(
 /// Returns whether a user may search all ancestors of a directory.
 pub(super) fn may_search_above(user: &Principal, dir: &ResolvedDir) -> bool {
     let mut above = dir
+        .ancestors
         .restricted
         .iter()
         .filter(|(depth, _)| *depth < dir.depth);
-    above.all(|(_, ancestor)| user.may(*ancestor, SEARCH))
+    above.all(|(_, ancestor)| user.may(ancestor, SEARCH))
 }
 
 /// Returns whether a user can reach a delegated directory. No queued change can alter that.

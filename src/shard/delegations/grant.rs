@@ -318,7 +318,7 @@ fn revoke_recalled(batch: &mut WriteBatch<'_>) -> Result<()> {
 }
 
 fn may_read(user: &Principal, dir: &ResolvedDir) -> bool {
-    may_search_above(user, dir) && user.may(dir.permissions, READ | SEARCH)
+    may_search_above(user, dir) && user.may(&dir.ancestors.parent, READ | SEARCH)
 }
 
 fn rights_of(user: &Principal) -> u64 {
@@ -335,7 +335,13 @@ fn validator(
     let shard = (batch.header().group, batch.header().incarnation);
     let record = batch.dir(dir.inode)?;
     let identity = (dir.inode, record.attrs.id, record.attrs.ctime);
-    let state = (shard, identity, record.newest.revision, dir.policy, user);
+    let state = (
+        shard,
+        identity,
+        record.newest.revision,
+        dir.policy,
+        &user.user,
+    );
     let hash = codec::with_encoded(&state, ChunkHash::of).0;
     Ok(TreeValidator(
         *hash.first_chunk().expect("a hash has 32 bytes"),

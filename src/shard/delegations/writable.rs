@@ -67,7 +67,12 @@ fn is_near_quota(batch: &mut WriteBatch<'_>, user: &Principal, dir: &ResolvedDir
 fn is_nearly_full(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<bool> {
     let holder = QuotaHolder::Dir { depth: 0 };
     let record = batch.find_dir(dir)?;
-    Ok(record.is_some_and(|it| it.quota.excess(holder, it.usage(), QUOTA_MARGIN).is_some()))
+    Ok(record.is_some_and(|it| {
+        it.settings
+            .quota
+            .excess(holder, it.usage(), QUOTA_MARGIN)
+            .is_some()
+    }))
 }
 
 /// Returns whether the subtree of a write delegation is still eligible for it.
@@ -103,8 +108,8 @@ pub(super) fn survey(batch: &mut WriteBatch<'_>, top: Inode) -> Result<Option<Ve
         batch.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, row| {
             if let Entry::Dir { inode, .. } = decode(row)? {
                 let record = batch.peek_dir(inode)?;
-                is_ineligible |= record.policy.versioning.is_some();
-                quota_dirs.extend(record.quota.is_set().then_some(inode));
+                is_ineligible |= record.settings.policy.versioning.is_some();
+                quota_dirs.extend(record.settings.quota.is_set().then_some(inode));
                 dirs_left = dirs_left.saturating_sub(1 + record.stats.dirs);
                 pending.push((inode, record.stats.dirs));
             }

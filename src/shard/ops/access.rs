@@ -93,7 +93,7 @@ pub(crate) fn unless_hidden(
 pub(crate) fn search(caller: &Caller<'_>, location: &EntryLocation) -> StepResult<()> {
     let restricted = location.restricted_dirs().iter();
     for (depth, dir) in restricted.filter(|_| caller.checked) {
-        caller.user.search(*dir, *depth)?;
+        caller.user.search(dir, *depth)?;
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ pub(crate) fn search(caller: &Caller<'_>, location: &EntryLocation) -> StepResul
 /// Rejects unless the caller may search all directories above the shard's root.
 pub(crate) fn search_above(batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<()> {
     if caller.checked {
-        caller.user.search_above(batch.parent_link()?.as_ref())?;
+        crate::state::permission::search_above(caller.user, batch.parent_link()?.as_ref())?;
     }
     Ok(())
 }
@@ -144,8 +144,8 @@ pub(crate) fn unlink_dir(
     location: Option<&EntryLocation>,
     inode: Inode,
 ) -> StepResult<()> {
-    let parent = match location {
-        Some(location) => location.parent_permissions(),
+    let parent = &match location {
+        Some(location) => location.parent_permissions().clone(),
         None => {
             let link = batch.parent_link()?;
             let step = link.as_ref().and_then(|link| link.dirs.last());
@@ -331,7 +331,7 @@ pub(crate) fn reattachment(
     let root = batch.dir(batch.header().root)?;
     // The directory's own shard checks its name.
     let parent = from.dirs.last().filter(|_| from.range_step().is_none());
-    let parent = parent.map(|step| &step.within);
+    let parent = parent.map(|step| &step.within.permissions);
     if let Some(parent) = parent.filter(|dir| !user.owns(*dir) && !user.owns(&root.attrs)) {
         if parent.mode & STICKY != 0 {
             return reject(Reason::StickyDir);
@@ -361,7 +361,7 @@ fn owns_tree(user: &Principal, dir: &DirRecord) -> bool {
 fn owns_either(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    dir: Permissions,
+    dir: &Permissions,
     entry: &Entry,
 ) -> Result<bool> {
     let user = caller.user;

@@ -6,11 +6,13 @@ use crate::ops::access;
 use crate::schema::records::{DirRecord, Entry, LoggedChange};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
+use crate::state::permission;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, changelog, entries, junctions, versions};
 use crate::versioning::tree;
+use dfs_access::{Action, Details};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Policy, Precondition, QuotaChange};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
@@ -63,11 +65,20 @@ pub(crate) fn set_policy(
     };
     let mut record = batch.dir(inode)?.clone();
     // Only the owner may set a policy, because it decides how long other users' history is kept.
-    if !caller.user.owns(&record.attrs) {
-        return reject(Reason::OnlyOwnerSetsPolicy);
-    }
-    let mut policy = if reset { *set } else { set.or(&record.policy) };
-    policy.versioning = record.policy.versioning;
+    permission::authorize(
+        batch,
+        caller,
+        Action::ChangeSettings,
+        location.as_ref(),
+        &found.entry,
+        Details::default(),
+    )?;
+    let mut policy = if reset {
+        *set
+    } else {
+        set.or(&record.settings.policy)
+    };
+    policy.versioning = record.settings.policy.versioning;
     if let Some(wanted) = set.versioning {
         let above = match &location {
             Some(location) => location.settings().versioning,
@@ -76,10 +87,10 @@ pub(crate) fn set_policy(
         policy.versioning = tree::next_setting(above, policy.versioning, wanted)?;
     }
     // A redundancy restricts which nodes may stop or leave, so it concerns the whole cluster.
-    if policy.redundancy != record.policy.redundancy && !caller.user.admin {
+    if policy.redundancy != record.settings.policy.redundancy && !caller.user.admin {
         return reject(Reason::OnlyAdminSetsRedundancy);
     }
-    record.policy = policy;
+    record.settings.policy = policy;
     let is_changed = change_dir(batch, caller, location, inode, record)?;
     Ok(found.entry.output(effect(is_changed)))
 }
@@ -100,7 +111,7 @@ pub(crate) fn set_quota(
         return reject(Reason::NotDir { kind });
     };
     let mut record = batch.dir(inode)?.clone();
-    record.quota = change.apply(record.quota);
+    record.settings.quota = change.apply(record.settings.quota);
     let is_changed = change_dir(batch, caller, location, inode, record)?;
     Ok(found.entry.output(effect(is_changed)))
 }

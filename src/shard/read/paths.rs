@@ -47,12 +47,7 @@ pub enum LookupResult {
 }
 
 /// Passes every check.
-static UNCHECKED: Principal = Principal {
-    uid: Uid(0),
-    gid: Gid(0),
-    groups: Vec::new(),
-    admin: true,
-};
+static UNCHECKED: Principal = Principal::NODE;
 
 /// One state of a shard, as one user may see it. Every read on behalf of a client is a method of
 /// this type.
@@ -99,7 +94,7 @@ impl<'a> UserView<'a> {
         }
         let user = self.user;
         let denied = |reason: Reason| reason.at(path);
-        user.search_above(link.as_ref()).map_err(denied)?;
+        crate::state::permission::search_above(user, link.as_ref()).map_err(denied)?;
         let mut at = root_inode(view)?;
         visit(at);
         let names = path.names().zip(1_u16..).skip(prefix.matches('/').count());
@@ -286,7 +281,12 @@ fn dir_permissions(view: &dyn KeyspaceRead, dir: Inode) -> Result<Permissions> {
     let raw = view.get(&keys::dir(dir))?;
     let raw = raw.ok_or_else(|| corrupt_record(format!("directory {dir} has no record")))?;
     let ((.., uid, gid, mode), _) = codec::decode_start::<Start<'_>>(&raw)?;
-    Ok(Permissions { uid, gid, mode })
+    Ok(Permissions {
+        uid,
+        gid,
+        mode,
+        acl: None,
+    })
 }
 
 /// Returns whether a version's own mode lets the user read it. That of a symbolic link is ignored,
@@ -335,8 +335,8 @@ pub(super) fn dir_info(
     record: DirRecord,
 ) -> DirInfo {
     let tag = subtree_tag(shard, inode, &record);
-    let policy = record.policy;
-    let quota = record.quota;
+    let policy = record.settings.policy;
+    let quota = record.settings.quota;
     let origin = record.origin;
     let has_ranges = record.division().ranges > 0;
     let has_markers = record.version_stats().markers > 0;

@@ -21,9 +21,12 @@ impl UserView<'_> {
             return Err(Reason::WrongShard.at(path));
         }
         let above = parent_link(view)?.map_or(Vec::new(), |link| link.dirs);
-        let mut policies: Vec<Policy> = above.iter().map(|step| step.within.policy).collect();
+        let mut policies: Vec<Policy> = above
+            .iter()
+            .map(|step| step.within.settings.policy)
+            .collect();
         for dir in own {
-            policies.push(dir_record(view, dir)?.policy);
+            policies.push(dir_record(view, dir)?.settings.policy);
         }
         let paths: Vec<_> = std::iter::successors(Some(path.clone()), DfsPath::parent).collect();
         let all = paths.into_iter().rev().zip(policies);
@@ -41,7 +44,7 @@ pub fn settings_at(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Settings> 
     let link = parent_link(view)?;
     let mut at = header(view)?.root;
     let inherited = inherited_policy(link.as_ref());
-    let mut policy = dir_record(view, at)?.policy.or(&inherited);
+    let mut policy = dir_record(view, at)?.settings.policy.or(&inherited);
     let mut names = path.names();
     let mut above = link.iter().flat_map(|link| &link.dirs);
     if above.all(|step| names.next().as_ref() == Some(&step.name)) {
@@ -51,7 +54,7 @@ pub fn settings_at(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Settings> 
                 break;
             };
             at = inode;
-            policy = dir_record(view, at)?.policy.or(&policy);
+            policy = dir_record(view, at)?.settings.policy.or(&policy);
         }
     }
     Ok(policy.settings())
@@ -95,7 +98,7 @@ pub fn policy_redundancies(
             return Ok(false);
         }
         scanned += 1;
-        named.extend(decode::<DirRecord>(row)?.policy.redundancy);
+        named.extend(decode::<DirRecord>(row)?.settings.policy.redundancy);
         Ok(true)
     })?;
     named.sort_unstable();

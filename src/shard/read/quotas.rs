@@ -60,11 +60,12 @@ impl UserView<'_> {
                 continue;
             };
             let mut between = dir
+                .ancestors
                 .restricted
                 .iter()
                 .filter(|(depth, _)| *depth >= top.depth());
             if let Some(quota) = dir.quotas.last().filter(|quota| quota.inode == inode)
-                && between.all(|(_, dir)| self.user.may(*dir, READ | SEARCH))
+                && between.all(|(_, dir)| self.user.may(dir, READ | SEARCH))
             {
                 let usage = DirUsage::read(batch, &dir, quota)?;
                 found.extend(usage.path.is_at_or_below(top).then_some(usage));

@@ -2,9 +2,10 @@
 //! junction log. Both describe the tree as of a revision, which its present records cannot.
 
 use crate::schema::records::{ChangeRow, LoggedChange};
+use dfs_access::Permissions;
 use dfs_core::codec;
 use dfs_core::error::Result;
-use dfs_core::types::{Gid, GroupId, Kind, TxnId, Uid};
+use dfs_core::types::{GroupId, Kind, TxnId};
 use serde::{Deserialize, Serialize};
 
 /// Follows a [`ChangeRow`] in its value, with a version byte of its own.
@@ -17,13 +18,11 @@ pub struct ChangeDetails {
 }
 
 /// A directory that some user may not list or search.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guard {
     /// Number of components of its absolute path.
     pub depth: u16,
-    pub uid: Uid,
-    pub gid: Gid,
-    pub mode: u16,
+    pub permissions: Permissions,
 }
 
 /// An entry that existed before it got the row's path, or still exists after it lost it.

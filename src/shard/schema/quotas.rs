@@ -121,7 +121,7 @@ impl ParentLink {
         let mut quotas = Vec::new();
         let mut inode = Inode::ROOT;
         for (depth, step) in self.dirs.iter().enumerate() {
-            let limits = step.within.quota;
+            let limits = step.within.settings.quota;
             if limits.is_set() {
                 quotas.push(DirQuota {
                     inode,
@@ -163,7 +163,7 @@ impl DirRecord {
 
     /// Returns whether the directory, which has this inode, belongs in the index of quotas.
     pub(crate) fn is_indexed(&self, inode: Inode) -> bool {
-        self.quota.is_set() && self.parent != inode
+        self.settings.quota.is_set() && self.parent != inode
     }
 }
 

@@ -8,6 +8,7 @@ use crate::schema::records::{
 use crate::schema::reject::corrupt_record;
 use crate::schema::versioning::VersionStats;
 use bytes::Bytes;
+use dfs_access::{AccessAcl, Permissions};
 use dfs_core::error::Result;
 use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{
@@ -261,13 +262,20 @@ impl DirRecord {
     }
 
     pub(crate) fn set_inherited(&mut self, inherited: Inherited) {
-        Inherited {
-            uid: self.attrs.uid,
-            gid: self.attrs.gid,
-            mode: self.attrs.mode,
-            policy: self.policy,
-            quota: self.quota,
-        } = inherited;
+        let Permissions {
+            uid,
+            gid,
+            mode,
+            acl,
+        } = inherited.permissions;
+        self.attrs.uid = uid;
+        self.attrs.gid = gid;
+        self.attrs.mode = mode;
+        match acl {
+            Some(acl) => self.attrs.extensions.set(&AccessAcl(acl)),
+            None => drop(self.attrs.extensions.take::<AccessAcl>()),
+        }
+        self.settings = inherited.settings;
     }
 }
 
@@ -299,7 +307,7 @@ impl ParentLink {
     pub fn to_child(&self, parent: GroupId, steps: &[PathStep]) -> ParentLink {
         let mut steps = steps.to_vec();
         if let (Some(first), Some(range)) = (steps.first_mut(), self.range_step()) {
-            first.within = range.within;
+            first.within = range.within.clone();
         }
         let dirs = [self.path_steps(), &steps].concat();
         ParentLink { parent, dirs }

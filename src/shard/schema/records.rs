@@ -1,11 +1,12 @@
 //! Pure: the record types that a shard stores. They are encoded with postcard after the codec's
 //! version byte. Golden bytes of each type are in `testdata/golden/`.
 
+use dfs_access::{DirSettings, Permissions};
 use dfs_core::error::Result;
 use dfs_core::types::{
     Attrs, BlobId, ClusterIncarnation, DirOrigin, DirVersion, ETag, Extension, Extensions, Extent,
-    FileId, FileInfo, FileVersion, Gid, GroupId, Inode, Kind, Name, NameRange, OpSeq, PageId,
-    PageRef, Pages, Policy, Quota, RecursiveStats, Revision, ShardTime, Timestamp, TxnId, Uid,
+    FileId, FileInfo, FileVersion, GroupId, Inode, Kind, Name, NameRange, OpSeq, PageId, PageRef,
+    Pages, RecursiveStats, Revision, ShardTime, Timestamp, TxnId, Uid,
 };
 use dfs_proto::{Effect, OpOutput, OpResult};
 use serde::{Deserialize, Serialize};
@@ -70,13 +71,10 @@ pub struct IdRange {
 }
 
 /// The attributes of a directory that affect everything below it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inherited {
-    pub uid: Uid,
-    pub gid: Gid,
-    pub mode: u16,
-    pub policy: Policy,
-    pub quota: Quota,
+    pub permissions: Permissions,
+    pub settings: DirSettings,
 }
 
 /// One component of the path to a directory.
@@ -196,8 +194,7 @@ pub struct DirRecord {
     pub name: Option<Name>,
     pub attrs: Attrs,
     pub origin: DirOrigin,
-    pub policy: Policy,
-    pub quota: Quota,
+    pub settings: DirSettings,
     /// Increases when its attributes change, its entries, or their attributes as `ls -l` shows them.
     pub version: DirVersion,
     // The remaining fields describe the subtree, and do not count in the record's own hash.
@@ -224,11 +221,8 @@ impl DirRecord {
     /// Returns the attributes that affect everything below the directory.
     pub fn inherited(&self) -> Inherited {
         Inherited {
-            uid: self.attrs.uid,
-            gid: self.attrs.gid,
-            mode: self.attrs.mode,
-            policy: self.policy,
-            quota: self.quota,
+            permissions: Permissions::from(&self.attrs),
+            settings: self.settings.clone(),
         }
     }
 }

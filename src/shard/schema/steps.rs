@@ -10,24 +10,15 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, PARTICIPANTS_MAX, REQUEST_TOKENS_MAX};
 use dfs_core::types::{
-    ClusterIncarnation, DfsPath, FileId, Gid, GroupId, Inode, NameRange, NodeId, ReplicaId,
-    Revision, ShardTime, Timestamp, TxnId, Uid, Usage,
+    ClusterIncarnation, DfsPath, FileId, GroupId, Inode, NameRange, NodeId, ReplicaId, Revision,
+    ShardTime, Timestamp, TxnId, Uid, Usage,
 };
 use dfs_proto::delegation::{DelegationRequest, DelegationResponse, HolderId};
 use dfs_proto::{LockToken, Op, OpResult};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The user on whose behalf a request runs, as the leader knew them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Principal {
-    pub uid: Uid,
-    /// The primary group, which new entries get.
-    pub gid: Gid,
-    /// The supplementary groups.
-    pub groups: Vec<Gid>,
-    pub admin: bool,
-}
+pub use dfs_access::Principal;
 
 /// The command that makes a directory a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -61,7 +61,7 @@ pub(crate) fn record_root(
     change: LoggedChange,
 ) -> Result<Stamp> {
     let root = resolve::root_dir(batch)?;
-    let mut guards = guards(&root.restricted);
+    let mut guards = guards(&root.ancestors.restricted);
     guards.retain(|guard| usize::from(guard.depth) < root.depth);
     let moved = None;
     let details = ChangeDetails { guards, moved };
@@ -70,11 +70,9 @@ pub(crate) fn record_root(
 
 /// Returns the stored form of [`EntryLocation::restricted_dirs`].
 pub(crate) fn guards(restricted: &[(usize, Permissions)]) -> Vec<Guard> {
-    let guard = |&(depth, Permissions { uid, gid, mode }): &(usize, Permissions)| Guard {
-        depth: u16::try_from(depth).unwrap_or(u16::MAX),
-        uid,
-        gid,
-        mode,
+    let guard = |(depth, permissions): &(usize, Permissions)| Guard {
+        depth: u16::try_from(*depth).unwrap_or(u16::MAX),
+        permissions: permissions.clone(),
     };
     restricted.iter().map(guard).collect()
 }

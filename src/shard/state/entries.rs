@@ -11,10 +11,9 @@ use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::usage::Direction;
 use crate::state::{attrs, checksum};
+use dfs_access::DirSettings;
 use dfs_core::error::Result;
-use dfs_core::types::{
-    DirOrigin, DirVersion, Inode, Name, Policy, Quota, RecursiveStats, Timestamp, Usage,
-};
+use dfs_core::types::{DirOrigin, DirVersion, Inode, Name, RecursiveStats, Timestamp, Usage};
 
 /// Creates, replaces or removes the entry at a location. `old` is the entry that is there now.
 ///
@@ -85,8 +84,7 @@ pub(crate) fn new_dir(caller: &Caller<'_>, inode: Inode) -> DirRecord {
         name: None,
         attrs: attrs::new(caller, id, 0o755),
         origin: DirOrigin::Plain,
-        policy: Policy::default(),
-        quota: Quota::default(),
+        settings: DirSettings::default(),
         version: DirVersion::first(id),
         stats: RecursiveStats::default(),
         newest: Newest::default(),
@@ -128,8 +126,8 @@ pub(crate) fn update_dir(
         batch.clear_path_cache();
     }
     let is_counted = inode != batch.header().root || batch.header().counts_root();
-    if record.attrs.uid != inherited.uid && is_counted {
-        batch.count_for_owner(inherited.uid, -Usage::of_entry(0))?;
+    if record.attrs.uid != inherited.permissions.uid && is_counted {
+        batch.count_for_owner(inherited.permissions.uid, -Usage::of_entry(0))?;
         batch.count_for_owner(record.attrs.uid, Usage::of_entry(0))?;
     }
     let parent = record.parent;

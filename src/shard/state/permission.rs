@@ -1,102 +1,139 @@
-//! Pure: the POSIX permission bits, as Linux evaluates them. Reads and changes share these
-//! predicates; `ops::access` applies them to the operations of the state machine.
+//! Pure: puts the questions of reads and changes to [`dfs_access::decide`], with what the shard's
+//! records say.
 
-use crate::schema::records::{Inherited, ParentLink};
-use crate::schema::steps::Principal;
-use dfs_core::error::Reason;
-use dfs_core::types::{Attrs, Gid, Uid};
+use crate::schema::records::{Entry, Inherited, ParentLink};
+use crate::schema::reject::StepResult;
+use crate::state::caller::Caller;
+use crate::state::content::blobs;
+use crate::state::resolve::EntryLocation;
+use crate::state::write_batch::WriteBatch;
+use dfs_access::policy::Fact;
+use dfs_access::{Action, Ancestors, Details, Principal, Subject, TAGS_XATTR, Target, Verdict};
+use dfs_core::error::{Reason, Result};
+use dfs_store::KeyspaceRead;
 
-/// Read a file, or list a directory.
-pub const READ: u16 = 0o4;
-/// Change a file's content, or a directory's entries.
-pub const WRITE: u16 = 0o2;
-/// Look up a name in a directory.
-pub const SEARCH: u16 = 0o1;
+pub use dfs_access::{Permissions, READ, SEARCH, SET_GID, STICKY, WRITE};
 
-/// On a directory: only the owner of an entry or of the directory may remove or rename the entry.
-pub(crate) const STICKY: u16 = 0o1000;
-/// On a directory: new entries get its group, and new directories this bit too.
-pub(crate) const SET_GID: u16 = 0o2000;
+/// Steps of a policy's evaluation that take as long as one unit of the work budget.
+pub(crate) const STEPS_PER_UNIT: u64 = 8;
 
-/// The attributes that decide who may access a file or directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Permissions {
-    pub uid: Uid,
-    pub gid: Gid,
-    pub mode: u16,
+/// Like [`dfs_access::decide`], and reads the tags of a file if a policy tests them. The caller must
+/// charge the verdict's steps.
+pub(crate) fn decide(
+    view: &dyn KeyspaceRead,
+    user: &Principal,
+    action: Action,
+    target: Target<'_>,
+) -> Result<Verdict> {
+    let file = target
+        .subject
+        .file()
+        .filter(|_| target.ancestors.test_existing_tags());
+    let xattrs = blobs::xattrs(view, file.and_then(|file| file.attrs.xattrs))?;
+    let mut target = target;
+    if let Some(tags) = xattrs.0.get(TAGS_XATTR) {
+        target.details.values.existing_tags = Fact::Known(tags);
+    }
+    Ok(dfs_access::decide(user, action, &target))
 }
 
-impl Permissions {
-    /// Returns whether some user may not search or list this directory.
-    pub(crate) fn is_restricted(&self) -> bool {
-        self.mode & 0o555 != 0o555
-    }
+/// Decides an action of a change, even if the caller is not checked, and charges the work.
+pub(crate) fn verdict_on(
+    batch: &WriteBatch<'_>,
+    caller: &Caller<'_>,
+    action: Action,
+    target: Target<'_>,
+) -> Result<Verdict> {
+    let verdict = decide(batch, caller.user, action, target)?;
+    batch.charge(verdict.steps / STEPS_PER_UNIT)?;
+    Ok(verdict)
 }
 
-impl From<&Attrs> for Permissions {
-    fn from(&Attrs { uid, gid, mode, .. }: &Attrs) -> Permissions {
-        Permissions { uid, gid, mode }
+/// Like [`verdict_on`], for the subject at a location.
+pub(crate) fn verdict(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    action: Action,
+    location: &EntryLocation,
+    subject: Subject<'_>,
+    details: Details<'_>,
+) -> Result<Verdict> {
+    let path = &[&batch.prefix()?, "/", &location.path()].concat();
+    let ancestors = location.ancestors();
+    verdict_on(
+        batch,
+        caller,
+        action,
+        Target {
+            path,
+            ancestors,
+            subject,
+            details,
+        },
+    )
+}
+
+/// Rejects a checked caller who may not take an action on an entry. The shard's root has no location.
+pub(crate) fn authorize(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    action: Action,
+    location: Option<&EntryLocation>,
+    entry: &Entry,
+    details: Details<'_>,
+) -> StepResult<()> {
+    if !caller.checked {
+        return Ok(());
     }
+    let dir;
+    let subject = match entry {
+        Entry::File { file, .. } => Subject::File(file),
+        Entry::Junction { .. } => Subject::DirName,
+        Entry::Dir { inode, .. } => {
+            dir = batch.dir(*inode)?.inherited();
+            Subject::Dir(&dir.permissions, &dir.settings)
+        }
+    };
+    let verdict = match location {
+        Some(location) => verdict(batch, caller, action, location, subject, details)?,
+        None => {
+            let prefix = batch.prefix()?;
+            let path = if prefix.is_empty() { "/" } else { &prefix };
+            let ancestors = &ancestors_of_root(batch.parent_link()?.as_ref());
+            verdict_on(
+                batch,
+                caller,
+                action,
+                Target {
+                    path,
+                    ancestors,
+                    subject,
+                    details,
+                },
+            )?
+        }
+    };
+    verdict.result()?;
+    Ok(())
+}
+
+/// Returns the ancestors of the root of a shard with this link.
+pub(crate) fn ancestors_of_root(link: Option<&ParentLink>) -> Ancestors {
+    let mut ancestors = Ancestors::default();
+    for step in link.iter().flat_map(|link| &link.dirs) {
+        ancestors.enter(step.within.permissions.clone(), &step.within.settings);
+    }
+    ancestors
 }
 
 impl From<&Inherited> for Permissions {
-    fn from(&Inherited { uid, gid, mode, .. }: &Inherited) -> Permissions {
-        Permissions { uid, gid, mode }
+    fn from(dir: &Inherited) -> Permissions {
+        dir.permissions.clone()
     }
 }
 
-impl Principal {
-    /// Returns whether the user has all `wanted` rights, a union of [`READ`], [`WRITE`] and
-    /// [`SEARCH`]. Only the first class that fits counts: owner, group, others. An administrator
-    /// has all rights.
-    pub fn may(&self, on: impl Into<Permissions>, wanted: u16) -> bool {
-        let on = on.into();
-        let shift = if on.uid == self.uid {
-            6
-        } else if self.is_member(on.gid) {
-            3
-        } else {
-            0
-        };
-        self.admin || (on.mode >> shift) & wanted == wanted
-    }
-
-    /// Returns whether the user has the rights of the owner: is that user, or an administrator.
-    pub fn owns(&self, on: impl Into<Permissions>) -> bool {
-        self.admin || on.into().uid == self.uid
-    }
-
-    /// Returns whether a group is the user's primary group or a supplementary one.
-    pub fn is_member(&self, group: Gid) -> bool {
-        group == self.gid || self.groups.contains(&group)
-    }
-
-    /// Returns whether the user may learn a file's ETag. Its writers may, like its readers, because
-    /// a write needs it as a precondition; and so may its owner, who can become either.
-    pub fn may_see_etag(&self, file: &Attrs) -> bool {
-        self.owns(file) || self.may(file, READ) || self.may(file, WRITE)
-    }
-
-    /// Checks search permission on the directory that consists of a path's first `depth`
-    /// components.
-    ///
-    /// # Errors
-    /// `NoSearchPermission`.
-    pub fn search(&self, dir: impl Into<Permissions>, depth: usize) -> Result<(), Reason> {
-        let depth = u16::try_from(depth).unwrap_or(u16::MAX);
-        if self.may(dir, SEARCH) {
-            Ok(())
-        } else {
-            Err(Reason::NoSearchPermission { depth })
-        }
-    }
-
-    /// Checks search permission on all directories above a shard's root.
-    ///
-    /// # Errors
-    /// `NoSearchPermission` for the topmost directory that denies it.
-    pub fn search_above(&self, link: Option<&ParentLink>) -> Result<(), Reason> {
-        let steps = link.iter().flat_map(|link| &link.dirs);
-        (steps.enumerate()).try_for_each(|(depth, step)| self.search(&step.within, depth))
-    }
+/// Checks search permission on all directories above a shard's root.
+pub(crate) fn search_above(user: &Principal, link: Option<&ParentLink>) -> Result<(), Reason> {
+    let steps = link.iter().flat_map(|link| &link.dirs);
+    (steps.enumerate()).try_for_each(|(depth, step)| user.search(&step.within, depth))
 }

@@ -12,6 +12,7 @@ use crate::state::permission::Permissions;
 use crate::state::write_batch::meter::DIR_COST;
 use crate::state::write_batch::{ResolvedDir, VersionedTree, WriteBatch};
 use bytes::Bytes;
+use dfs_access::Ancestors;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{DEPTH_MAX, PATH_BYTES_MAX, SNAPSHOTS_NAME};
 use dfs_core::types::{DfsPath, Inode, Name, Policy, Settings};
@@ -62,13 +63,18 @@ impl EntryLocation {
     }
 
     /// Returns the owner and mode of the directory that holds the name.
-    pub fn parent_permissions(&self) -> Permissions {
-        self.dir.permissions
+    pub fn parent_permissions(&self) -> &Permissions {
+        &self.dir.ancestors.parent
+    }
+
+    /// Returns what its ancestors contribute to an access decision.
+    pub fn ancestors(&self) -> &Ancestors {
+        &self.dir.ancestors
     }
 
     /// Returns the ancestors that some user may not search or list, with their depths.
     pub fn restricted_dirs(&self) -> &[(usize, Permissions)] {
-        &self.dir.restricted
+        &self.dir.ancestors.restricted
     }
 
     /// Returns the quotas of its ancestors, from `/` down.
@@ -87,22 +93,20 @@ impl EntryLocation {
         dir.path.push_str(self.name.as_str());
         dir.inode = inode;
         dir.depth += 1;
-        dir.policy = record.policy.or(&dir.policy);
+        dir.policy = record.settings.policy.or(&dir.policy);
         dir.versioned = VersionedTree::of(
             dir.versioned,
-            record.policy.versioning,
+            record.settings.policy.versioning,
             record.attrs.uid,
             dir.depth,
         );
-        dir.permissions = Permissions::from(&record.attrs);
-        if dir.permissions.is_restricted() {
-            dir.restricted.push((dir.depth, dir.permissions));
-        }
-        if record.quota.is_set() {
+        dir.ancestors
+            .enter(Permissions::from(&record.attrs), &record.settings);
+        if record.settings.quota.is_set() {
             dir.quotas.push(DirQuota {
                 inode,
                 depth: dir.depth as u16,
-                limits: record.quota,
+                limits: record.settings.quota,
                 local: inode,
             });
         }
@@ -242,25 +246,22 @@ pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
     let link = batch.parent_link()?;
     let record = batch.dir(inode)?;
     let above = link.as_ref().map_or(&[][..], |link| &link.dirs);
-    let permissions = Permissions::from(&record.attrs);
-    let dirs = above.iter().map(|step| Permissions::from(&step.within));
-    let dirs = dirs.chain([permissions]).enumerate();
-    let inherited = above
-        .iter()
-        .map(|step| step.within)
-        .chain([record.inherited()]);
-    let versioned = inherited.enumerate().fold(None, |tree, (depth, dir)| {
-        VersionedTree::of(tree, dir.policy.versioning, dir.uid, depth)
-    });
+    let own = record.inherited();
+    let mut ancestors = Ancestors::default();
+    let mut versioned = None;
+    for dir in above.iter().map(|step| &step.within).chain([&own]) {
+        let setting = dir.settings.policy.versioning;
+        versioned = VersionedTree::of(versioned, setting, dir.permissions.uid, ancestors.count);
+        ancestors.enter(dir.permissions.clone(), &dir.settings);
+    }
     Ok(Arc::new(ResolvedDir {
         inode,
         versioned,
-        quotas: quotas::of_root(link.as_ref(), inode, record.quota),
+        quotas: quotas::of_root(link.as_ref(), inode, record.settings.quota),
         path: String::new(),
-        policy: record.policy.or(&inherited_policy(link.as_ref())),
-        permissions,
+        policy: record.settings.policy.or(&inherited_policy(link.as_ref())),
         depth: above.len(),
-        restricted: dirs.filter(|(_, dir)| dir.is_restricted()).collect(),
+        ancestors,
     }))
 }
 
@@ -268,7 +269,7 @@ pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
 pub(crate) fn inherited_policy(link: Option<&ParentLink>) -> Policy {
     let steps = link.iter().flat_map(|link| &link.dirs);
     steps.fold(Policy::default(), |above, step| {
-        step.within.policy.or(&above)
+        step.within.settings.policy.or(&above)
     })
 }
 

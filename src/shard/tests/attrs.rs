@@ -266,11 +266,11 @@ fn child_shard_inherits_through_its_parent_link() {
     let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
     let mut within = batch.dir(Inode::ROOT).unwrap().inherited();
     let dirs = [("a", 10), ("b", 20)].map(|(name, ms)| {
-        within.policy = trash_for(ms);
+        within.settings.policy = trash_for(ms);
         let name = Name::parse(name).unwrap();
         let inode = Inode::ROOT;
         PathStep {
-            within,
+            within: within.clone(),
             name,
             inode,
         }

@@ -14,10 +14,11 @@ use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{checksum, entries, resolve};
 use bytes::Bytes;
+use dfs_access::DirSettings;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     Attrs, DirOrigin, DirVersion, Extensions, FileId, FileVersion, Gid, Inode, Name, PageId,
-    Policy, Quota, RecursiveStats, ShardTime, Timestamp, Uid,
+    RecursiveStats, ShardTime, Timestamp, Uid,
 };
 
 /// A staged tree is purged after this much shard time, unless a prepared operation holds it.
@@ -51,8 +52,7 @@ pub(super) fn create(batch: &mut WriteBatch<'_>) -> StepResult<Staging> {
             extensions: Extensions::default(),
         },
         origin: DirOrigin::Plain,
-        policy: Policy::default(),
-        quota: Quota::default(),
+        settings: DirSettings::default(),
         version: DirVersion::first(id),
         stats: RecursiveStats::default(),
         newest: Newest::default(),

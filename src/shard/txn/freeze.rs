@@ -39,6 +39,7 @@ use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
 use crate::txn::range_rows;
 use crate::versioning::{object_lock, tree};
+use dfs_access::User;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DirOrigin, GroupId, Timestamp, TxnId};
 
@@ -139,10 +140,10 @@ pub(super) fn finish(
     }
     let root = batch.header().root;
     let record = batch.dir(root)?.clone();
-    let user = Principal {
+    let user = Principal::from(User {
         uid: frozen.user,
-        ..Principal::default()
-    };
+        ..User::default()
+    });
     let caller = Caller::new(&user, wall).in_txn(txn);
     changelog::record_root(batch, &caller, record.attrs.id, LoggedChange::Reattached)?;
     let from = batch.parent_link()?.filter(|_| !frozen.was_removed);

@@ -40,6 +40,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, junctions, transactions};
 use crate::transfer::export::{self, Cursor, TreeLimits};
 use crate::transfer::staging;
+use dfs_access::User;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, TxnId};
 use dfs_proto::{Effect, OpOutput};
@@ -154,10 +155,10 @@ pub(crate) fn merge(batch: &mut WriteBatch<'_>, request: &Merge) -> StepResult<O
     }
     junctions::before_change(batch, &found.entry)?;
     transactions::commit(batch, &[request.child], None)?;
-    let user = Principal {
+    let user = Principal::from(User {
         uid: request.user,
-        ..Principal::default()
-    };
+        ..User::default()
+    });
     let caller = Caller::new(&user, request.wall).in_txn(request.child.txn);
     let last = request.last;
     let change = LoggedChange::Merged { shard, last };

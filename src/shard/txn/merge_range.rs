@@ -24,6 +24,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{junctions, resolve, transactions};
 use crate::txn::{freeze, range_rows};
 use crate::view::NAMED_TABLES;
+use dfs_access::User;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{GroupId, NameRange, Timestamp};
 use dfs_proto::{Effect, OpOutput};
@@ -119,10 +120,10 @@ pub(crate) fn merge(batch: &mut WriteBatch<'_>, request: &MergeRange) -> StepRes
     let (names, row) = child_range(batch, shard)?;
     transactions::commit(batch, &request.frozen, None)?;
     let root = resolve::root_entry(batch)?;
-    let user = Principal {
+    let user = Principal::from(User {
         uid: request.user,
-        ..Principal::default()
-    };
+        ..User::default()
+    });
     let caller = Caller::new(&user, request.wall).in_txn(range.txn);
     let change = LoggedChange::RangeMerged {
         shard,

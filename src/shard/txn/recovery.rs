@@ -169,7 +169,7 @@ fn relink(
         let versioning = batch.uncharged(resolve::root_dir)?.policy.versioning;
         let above = resolve::inherited_policy(to.as_ref()).versioning;
         if Versioning::inherited(versioning, above) != above {
-            range_rows::edit_root(batch, |root| root.policy.versioning = versioning)?;
+            range_rows::edit_root(batch, |root| root.settings.policy.versioning = versioning)?;
         }
     }
     let frozen = Frozen {
@@ -299,7 +299,11 @@ fn place_moved(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, entry: &Entry) -
         && tree::stats(batch, inode)?.markers > 0
     {
         let mut record = batch.dir(inode)?.clone();
-        record.policy.versioning.get_or_insert(Versioning::Enabled);
+        record
+            .settings
+            .policy
+            .versioning
+            .get_or_insert(Versioning::Enabled);
         let stamp = changelog::record(batch, caller, id, &location, LoggedChange::Attributes);
         entries::update_dir(batch, stamp, inode, record)?;
     }

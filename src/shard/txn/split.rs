@@ -41,6 +41,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, junctions, leases, transactions};
 use crate::{read, sessions};
 use bytes::Bytes;
+use dfs_access::User;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Inode};
 use dfs_proto::{Effect, OpOutput};
@@ -202,10 +203,10 @@ pub(super) fn commit(
         batch.delete(keys::child_shard(child));
         records.push((keys::child_shard(child), Some(encode(&row))));
     }
-    let user = Principal {
+    let user = Principal::from(User {
         uid: request.user,
-        ..Principal::default()
-    };
+        ..User::default()
+    });
     let mut caller = Caller::new(&user, request.wall);
     caller.txn = request.frozen.first().map(|first| first.txn);
     let stamp = record_change(batch, &caller)?;

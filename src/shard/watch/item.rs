@@ -6,7 +6,7 @@
 use crate::schema::command::Principal;
 use crate::schema::history::{ChangeDetails, Guard, Moved, OtherEnd};
 use crate::schema::records::{ChangeRow, LoggedChange};
-use crate::state::permission::{Permissions, READ, SEARCH};
+use crate::state::permission::{READ, SEARCH};
 use dfs_core::error::WatchEnd;
 use dfs_core::types::{DfsPath, FileId, Kind};
 use dfs_proto::watch::{Boundary, EntryChange, EventKind, Item, Pairing, Relation, WatchScope};
@@ -177,20 +177,12 @@ impl<'a> Watcher<'a> {
     }
 
     /// The user needs what a recursive listing of the watched directory needs.
-    fn may_pass(
-        &self,
-        &Guard {
-            depth,
-            uid,
-            gid,
-            mode,
-        }: &Guard,
-    ) -> bool {
-        let wanted = if usize::from(depth) < self.depth {
+    fn may_pass(&self, guard: &Guard) -> bool {
+        let wanted = if usize::from(guard.depth) < self.depth {
             SEARCH
         } else {
             READ | SEARCH
         };
-        self.user.may(Permissions { uid, gid, mode }, wanted)
+        self.user.may(&guard.permissions, wanted)
     }
 }

@@ -115,7 +115,7 @@ pub(super) fn authorize(
     }
     let names: Vec<Name> = scope.path.names().collect();
     let enter = |dir: Permissions, depth: usize| {
-        let allowed = if depth < names.len() || user.may(dir, READ) {
+        let allowed = if depth < names.len() || user.may(&dir, READ) {
             user.search(dir, depth)
         } else {
             Err(Reason::NoReadPermission)

@@ -63,11 +63,9 @@ async fn compare(client: &Client, link: &ParentLink) -> Result<Option<String>> {
         let own = client.fs().policies(&dir, level).await?.pop();
         let own = own.filter(|(at, _)| *at == dir);
         let policy = own.map_or(Policy::default(), |(_, policy)| policy);
-        let actual = info
-            .attrs()
-            .map(|attrs| (attrs.uid, attrs.gid, attrs.mode, policy));
+        let actual = info.attrs().map(|attrs| (attrs.into(), policy));
         let copy = &step.within;
-        if actual != Some((copy.uid, copy.gid, copy.mode, copy.policy)) {
+        if actual != Some((copy.permissions.clone(), copy.settings.policy)) {
             return Ok(Some(format!("{dir} has {actual:?}, not {copy:?}")));
         }
         if link.range_step() != Some(step) {

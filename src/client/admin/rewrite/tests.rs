@@ -18,7 +18,7 @@ const SIZE: u64 = 8 * GROUP_BYTES;
 /// Returns a cluster in which `/d/f` has eight chunks with three replicas.
 async fn cluster_with_file() -> (TestCluster, Client) {
     let cluster = TestCluster::with_chunk_bytes(1, GROUP_BYTES);
-    cluster.state().shard.user.admin = true;
+    cluster.state().shard.user.user.admin = true;
     let client = cluster.client(None).await;
     put(&client, &bytes(SIZE, 1), "/d/f", &PutOptions::default())
         .await

@@ -159,7 +159,7 @@ async fn run_model(posix: bool, size: u64, steps: Vec<Step>) {
     let noise = bytes(16 * GROUP_BYTES, 1);
     let mut model = noise[..size as usize].to_vec();
     let (cluster, client) = cluster_with(&model).await;
-    cluster.state().shard.user.admin = true;
+    cluster.state().shard.user.user.admin = true;
     let options = options(posix);
     let mut committed = model.clone();
     let mut file = client.files().open(path("/d/f"), &options).await.unwrap();

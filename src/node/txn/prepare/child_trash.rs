@@ -73,7 +73,9 @@ fn is_cut_short(ops: &[Op], root: &DfsPath, link: &ParentLink, left_ms: u64) -> 
         .filter(|(path, _)| root.is_at_or_below(path))
         .any(|(path, _)| {
             let above = link.dirs.iter().take(path.depth());
-            let policy = above.fold(Policy::default(), |up, step| step.within.policy.or(&up));
+            let policy = above.fold(Policy::default(), |up, step| {
+                step.within.settings.policy.or(&up)
+            });
             policy.settings().trash_ms < left_ms
         })
 }

@@ -170,18 +170,12 @@ fn ensure_valid_path(reattachment: &Reattachment) -> Result<()> {
 mod tests {
     use super::*;
     use dfs_core::error::Code;
-    use dfs_core::types::{Gid, Inode, Name, Policy, Quota};
+    use dfs_core::types::{Inode, Name};
     use dfs_shard::schema::records::{Inherited, PathStep};
 
     fn link(name: &str, depth: usize) -> Option<ParentLink> {
         let step = PathStep {
-            within: Inherited {
-                uid: Uid(0),
-                gid: Gid(0),
-                mode: 0,
-                policy: Policy::default(),
-                quota: Quota::default(),
-            },
+            within: Inherited::default(),
             name: Name::parse(name).unwrap(),
             inode: Inode(2),
         };

@@ -132,9 +132,9 @@ pub(super) fn permitted_path(
         (prefix, "") if !prefix.is_empty() => DfsPath::parse(&prefix)?,
         (prefix, below) => DfsPath::parse(&format!("{prefix}/{below}"))?,
     };
-    let may_list = dir.restricted.iter().all(|(depth, permissions)| {
+    let may_list = dir.ancestors.restricted.iter().all(|(depth, permissions)| {
         let read = if *depth < top.depth() { 0 } else { READ };
-        user.may(*permissions, SEARCH | read)
+        user.may(permissions, SEARCH | read)
     });
     Ok(may_list.then_some(path))
 }

@@ -130,7 +130,7 @@ fn set_key(
     };
     // Otherwise it would be pruned with its last key, and later keys would not be versioned.
     if metadata.is_none()
-        && record.policy.versioning.is_some()
+        && record.settings.policy.versioning.is_some()
         && record.stats.entries + record.version_stats().markers > 0
     {
         record.origin = DirOrigin::Plain;

@@ -18,6 +18,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::usage::Direction;
 use crate::state::{changelog, checksum, entries, transactions, trash};
 use bytes::Bytes;
+use dfs_access::User;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Timestamp};
 
@@ -81,10 +82,10 @@ pub(super) fn prune_upward(
     let count = unused.len();
     for (index, (location, at, found)) in unused.into_iter().enumerate() {
         let attrs = batch.dir(at)?.attrs.clone();
-        let owner = Principal {
+        let owner = Principal::from(User {
             uid: attrs.uid,
-            ..Principal::default()
-        };
+            ..User::default()
+        });
         let caller = Caller::new(&owner, wall);
         let stamp = changelog::record(batch, &caller, attrs.id, &location, LoggedChange::Removed);
         if index + 1 == count {

@@ -12,6 +12,7 @@ use crate::state::intents::ensure_attached;
 use crate::state::snapshots::home;
 use crate::state::transactions;
 use crate::state::write_batch::WriteBatch;
+use dfs_access::User;
 use dfs_core::error::Reason;
 use dfs_core::limits::SCHEDULES_MAX;
 use dfs_core::types::{Extensions, SnapshotOrigin, Timestamp, WallTime};
@@ -99,11 +100,11 @@ pub(crate) fn run(
     let every_ms = run.every_ms;
     let mut record = home::record(batch)?;
     let schedule = due_schedule(&mut record, every_ms, run.due)?;
-    let author = Principal {
+    let author = Principal::from(User {
         uid: schedule.info.author,
         admin: schedule.by_admin,
-        ..Principal::default()
-    };
+        ..User::default()
+    });
     let caller = Caller::new(&author, wall);
     let origin = SnapshotOrigin::Schedule { every_ms };
     let frozen = FrozenShards {

@@ -83,10 +83,10 @@ impl SnapshotReader<'_> {
             read.origin = row.origin;
             read.hint = None;
             if let Some(SnapshotAnswer::Policies(policies)) = &mut read.answer
-                && record.policy != Policy::default()
+                && record.settings.policy != Policy::default()
             {
                 let dir = path.ancestor(read.depth).unwrap_or_else(|| path.clone());
-                policies.push((dir, record.policy));
+                policies.push((dir, record.settings.policy));
             }
             let Some(name) = names.next() else {
                 return self.read_dir(row, read, &record);
@@ -144,7 +144,7 @@ impl SnapshotReader<'_> {
         // The directory's own shard has applied the mode and the policy before it sent the read on.
         let mut record = dir_record(&self.view, read.dir)?;
         record.attrs.mode = 0o777;
-        record.policy = Policy::default();
+        record.settings.policy = Policy::default();
         Ok(Some(Rc::new(record)))
     }
 

@@ -3,7 +3,7 @@
 use crate::schema::quotas::DirQuota;
 use crate::schema::records::{DirRecord, Newest, Reach};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
-use crate::state::permission::Permissions;
+use dfs_access::Ancestors;
 use dfs_core::types::{DirVersion, Inode, Policy, ShardTime, Timestamp, Uid, Versioning};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -42,12 +42,10 @@ pub(crate) struct ResolvedDir {
     pub path: String,
     /// Its own policy, completed by those of all its ancestors up to `/`.
     pub policy: Policy,
-    pub permissions: Permissions,
     /// Number of components of its absolute path.
     pub depth: usize,
-    /// The directories from `/` down to this one that some user may not search or list, with their
-    /// depths.
-    pub restricted: Vec<(usize, Permissions)>,
+    /// The ancestors of its entries, of which it is the last.
+    pub ancestors: Ancestors,
     /// The quotas of the directories from `/` down to this one.
     pub quotas: Vec<DirQuota>,
     /// The versioned tree that it is in, or is the top of.

@@ -11,12 +11,19 @@ use dfs_core::types::{Gid, GroupId, Kind, Revision, TxnId, Uid};
 fn change_details_encoding_is_stable() {
     let guard = Guard {
         depth: 1,
-        uid: Uid(2),
-        gid: Gid(3),
-        mode: 0o750,
+        permissions: dfs_access::Permissions {
+            uid: Uid(2),
+            gid: Gid(3),
+            mode: 0o750,
+            acl: None,
+        },
     };
     let remote = OtherEnd::Remote("/a".into());
-    let ends = vec![OtherEnd::Trash, OtherEnd::Local(vec![guard]), remote];
+    let ends = vec![
+        OtherEnd::Trash,
+        OtherEnd::Local(vec![guard.clone()]),
+        remote,
+    ];
     golden_variants("other-ends", ends);
     let moved = Moved {
         kind: Kind::Dir,

@@ -20,6 +20,7 @@ use crate::schema::steps::{
 use crate::schema::txn_record::{Committed, Frozen, Prepared, Transaction};
 use crate::testing::{path, undelete};
 use bytes::Bytes;
+use dfs_access::User;
 use dfs_core::error::Reason;
 use dfs_core::types::{
     BlobId, FileId, FileVersion, Gid, GroupId, Inode, NodeId, OpSeq, PageId, PinId, ReplicaId,
@@ -38,12 +39,12 @@ const COMMIT: Decision = Decision::Commit {
 };
 
 fn user() -> Principal {
-    Principal {
+    Principal::from(User {
         uid: Uid(2),
         gid: Gid(3),
         groups: vec![Gid(4)],
         admin: true,
-    }
+    })
 }
 
 fn half() -> Move {

@@ -9,6 +9,7 @@ use crate::schema::records::{
     SessionSlotRow, Upload,
 };
 use crate::state::dir_delta::attrs_hash;
+use dfs_access::DirSettings;
 use dfs_core::error::Reason;
 use dfs_core::types::{
     BlobId, ClusterIncarnation, DirOrigin, DirVersion, FileId, FileVersion, GroupId, Inode, Kind,
@@ -30,10 +31,13 @@ pub fn dir() -> DirRecord {
         name: Some(name("dir")),
         attrs: attrs(),
         origin: DirOrigin::Marker,
-        policy: POLICY,
-        quota: Quota {
-            bytes: Some(2),
-            entries: Some(3),
+        settings: DirSettings {
+            policy: POLICY,
+            quota: Quota {
+                bytes: Some(2),
+                entries: Some(3),
+            },
+            ..DirSettings::default()
         },
         version: DirVersion(4),
         stats: RecursiveStats {

@@ -251,7 +251,7 @@ fn participant_changes_its_own_root_and_its_child_shards() {
         .unwrap()
         .unwrap();
     assert_eq!(
-        (link.prefix().as_str(), link.dirs[1].within.mode),
+        (link.prefix().as_str(), link.dirs[1].within.permissions.mode),
         ("/s/u", 0o700)
     );
     set.check();

@@ -69,8 +69,11 @@ fn links_follow_the_owner_mode_and_policy_of_every_ancestor() {
             },
         ));
         let link = read::parent_link(&set.state(inner)).unwrap().unwrap();
-        let within = link.dirs[usize::from(depth)].within;
-        assert_eq!((within.uid, within.mode), (uid, mode));
+        let within = &link.dirs[usize::from(depth)].within;
+        assert_eq!(
+            (within.permissions.uid, within.permissions.mode),
+            (uid, mode)
+        );
         let settings = read::settings_at(&set.state(inner), &path("/a/b/c/d")).unwrap();
         assert_eq!(settings.keep_versions, keep);
     }

@@ -142,7 +142,7 @@ fn note_validator(seen: &mut SeenValidators, tree: &TreeRecords, top: &str, info
     let EntryInfo::Dir(dir) = info else {
         panic!("{top} is no directory");
     };
-    assert_eq!(dir.own_policy(), tree.dirs[top].policy);
+    assert_eq!(dir.own_policy(), tree.dirs[top].settings.policy);
     let Some(tag) = dir.subtree_tag() else {
         return assert_ne!(dir.stats.junctions, 0);
     };
@@ -150,7 +150,7 @@ fn note_validator(seen: &mut SeenValidators, tree: &TreeRecords, top: &str, info
     for (at, record) in &tree.dirs {
         if let Some(below) = read::strip_shard_prefix(at, top) {
             let attrs = record.clone().into_shown_attrs();
-            subtree.extend(codec::encode(&(below, attrs, record.policy)));
+            subtree.extend(codec::encode(&(below, attrs, record.settings.policy)));
         }
     }
     for (at, entry) in &tree.entries {

@@ -59,7 +59,7 @@ fn a_renewal_needs_the_same_rights_and_an_unexpired_lease() {
     set.client.user = bob();
     set.give_back(&grant);
     set.client.user = ann();
-    set.client.user.groups.clear();
+    set.client.user.user.groups.clear();
     assert!(!set.renews(&grant));
     assert_ne!(
         set.delegate("/b/d", 2, Read).unwrap().validator,

@@ -43,7 +43,7 @@ fn an_expanded_lock_recalls_its_delegation_and_shrinks_only_once_and_to_less() {
     assert!(!set.is_recalled(&grant));
     assert_blocked(lock(&mut set, 9));
     assert!(set.is_recalled(&grant));
-    set.client.user.admin = true;
+    set.client.user.user.admin = true;
     let force = LeaseOp::ForceRelease {
         path: token.path.clone(),
         scope: LockScope::Name,

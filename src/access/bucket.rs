@@ -1,0 +1,128 @@
+//! Pure: a directory with documents, as a walk finds it. Each process parses the same documents once;
+//! that cache changes no result.
+
+use crate::documents::{CannedAcl, DocumentKind, Documents, PublicAccessBlock};
+use crate::policy::Policy;
+use crate::principal::User;
+use dfs_core::types::Uid;
+use quick_cache::Weighter;
+use quick_cache::sync::Cache;
+use std::sync::{Arc, LazyLock};
+
+/// The memory of all parsed documents.
+const CACHE_BYTES_MAX: u64 = 16 << 20;
+/// Sizes the tables of the cache, which grow if there are more.
+const BUCKETS_EXPECTED: usize = 256;
+/// What a wildcard, a variable or an item of a list takes once it is parsed.
+const ELEMENT_BYTES: usize = 128;
+
+static PARSED: LazyLock<Cache<[u8; 32], Arc<Parsed>, ByMemory>> =
+    LazyLock::new(|| Cache::with_weighter(BUCKETS_EXPECTED, CACHE_BYTES_MAX, ByMemory));
+
+/// A directory with documents. Cloning is cheap.
+#[derive(Clone)]
+pub struct Bucket {
+    /// The number of components of its path.
+    pub depth: usize,
+    pub owner: Uid,
+    parsed: Arc<Parsed>,
+}
+
+impl Bucket {
+    /// Returns the bucket at this depth.
+    pub fn new(depth: usize, owner: Uid, documents: &Arc<Documents>) -> Bucket {
+        let parsed = PARSED.get(&documents.digest).unwrap_or_else(|| {
+            let parsed = Arc::new(Parsed::new(documents));
+            PARSED.insert(documents.digest, parsed.clone());
+            parsed
+        });
+        Bucket {
+            depth,
+            owner,
+            parsed,
+        }
+    }
+
+    /// Returns its documents as they are stored.
+    pub fn documents(&self) -> &Documents {
+        &self.parsed.documents
+    }
+
+    /// Returns its policy.
+    pub fn policy(&self) -> Option<&Policy> {
+        self.parsed.policy.as_ref()
+    }
+
+    /// Returns its public access block; all false if it has none.
+    pub fn block(&self) -> PublicAccessBlock {
+        self.parsed.block
+    }
+
+    /// Returns its S3 ACL; `None`: private.
+    pub fn acl(&self) -> Option<CannedAcl> {
+        CannedAcl::named(&self.documents().get(DocumentKind::Acl)?.text)
+    }
+
+    /// Returns the author of a document that may still grant or expire. `path` is in the bucket.
+    pub fn author(&self, kind: DocumentKind, path: &str) -> Option<&User> {
+        let document = self.documents().get(kind)?;
+        let is_bound = document.owner == self.owner && document.path.as_str() == self.split(path).0;
+        is_bound.then_some(&document.author)
+    }
+
+    /// Splits an absolute path in the bucket into the bucket's own and the key, which may be empty.
+    pub fn split<'p>(&self, path: &'p str) -> (&'p str, &'p str) {
+        match path.match_indices('/').nth(self.depth) {
+            Some((at, _)) => (&path[..at], &path[at + 1..]),
+            None => (path, ""),
+        }
+    }
+}
+
+impl std::fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "bucket at depth {}", self.depth)
+    }
+}
+
+struct Parsed {
+    documents: Arc<Documents>,
+    policy: Option<Policy>,
+    block: PublicAccessBlock,
+}
+
+impl Parsed {
+    /// A document that cannot be parsed permits nothing.
+    fn new(documents: &Arc<Documents>) -> Parsed {
+        let policy = documents.get(DocumentKind::Policy).map(|document| {
+            let name = document
+                .path
+                .as_str()
+                .rsplit('/')
+                .next()
+                .unwrap_or_default();
+            Policy::parse(&document.text, name).unwrap_or_else(|_| Policy::deny_all(name))
+        });
+        let block = documents.get(DocumentKind::PublicAccessBlock);
+        let block =
+            block.map(|it| PublicAccessBlock::parse(&it.text).unwrap_or(PublicAccessBlock::ALL));
+        Parsed {
+            documents: documents.clone(),
+            policy,
+            block: block.unwrap_or_default(),
+        }
+    }
+}
+
+#[derive(Clone)]
+struct ByMemory;
+
+impl Weighter<[u8; 32], Arc<Parsed>> for ByMemory {
+    fn weight(&self, _: &[u8; 32], parsed: &Arc<Parsed>) -> u64 {
+        let sizes = parsed.documents.by_kind().values().map(|document| {
+            let elements = 1 + document.text.matches(['*', '?', '$', ',']).count();
+            2 * document.text.len() + elements * ELEMENT_BYTES
+        });
+        sizes.sum::<usize>() as u64
+    }
+}

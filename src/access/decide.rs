@@ -1,0 +1,278 @@
+//! Pure: the one access decision. The first of these rules that applies gives the verdict:
+//!
+//! 1. The scope of the credential, a ceiling or a public access block denies.
+//! 2. A Deny of a bucket policy denies, also for owners and administrators.
+//! 3. The caller's own rights allow: ownership, mode bits or an ACL.
+//! 4. An Allow or an S3 ACL allows, as far as the rights of its author reach.
+//! 5. The action is denied, for the reason that rule 3 has found.
+//!
+//! Every decision covers the entire path. An Allow that lets a caller look a name up therefore never
+//! combines with the mode of the file behind it.
+
+use crate::action::Action;
+use crate::bucket::Bucket;
+use crate::documents::{CannedAcl, DocumentKind, PublicObject};
+use crate::policy::{Allows, Effect};
+use crate::principal::{Principal, Role, User};
+use crate::rights::{Check, Rights};
+use crate::scope::is_at_or_below;
+use crate::statements::PolicyQuery;
+use crate::target::{Subject, Target};
+use crate::verdict::{Rule, Verdict};
+use dfs_core::error::AccessReason;
+use dfs_core::types::{KeyAction, PolicyAction};
+
+/// Decides whether a principal may take an action, in a bounded number of steps.
+///
+/// Object Lock is no right of anyone: a shard refuses to erase a locked version whatever this returns.
+pub fn decide(principal: &Principal, action: Action, target: &Target<'_>) -> Verdict {
+    if principal.role == Role::Node {
+        return Verdict::allow(Rule::Administrator);
+    }
+    let buckets = &target.buckets();
+    let decision = Decision {
+        principal,
+        action,
+        target,
+        buckets,
+    };
+    let mut steps = 0;
+    let verdict = decision
+        .run(&mut steps)
+        .map_or_else(|denied| denied, Verdict::allow);
+    Verdict { steps, ..verdict }
+}
+
+struct Decision<'a> {
+    principal: &'a Principal,
+    action: Action,
+    target: &'a Target<'a>,
+    buckets: &'a [Bucket],
+}
+
+impl Decision<'_> {
+    fn run(&self, steps: &mut u64) -> Check {
+        self.ensure_in_scope()?;
+        if self.principal.role == Role::Lifecycle {
+            return self.by_lifecycle_rules();
+        }
+        let mut check = self.by_own_rights();
+        for bucket in self.buckets {
+            check = self.apply_policy(bucket, check, steps)?;
+        }
+        let rule = check.or_else(|denied| self.by_s3_acl().ok_or(denied))?;
+        // This comes last only so that a stranger learns nothing of the limits.
+        self.ensure_within_limits()?;
+        Ok(rule)
+    }
+
+    fn ensure_in_scope(&self) -> Result<(), Verdict> {
+        let Some(scope) = &self.principal.scope else {
+            return Ok(());
+        };
+        if !scope.covers(self.target.path) {
+            return Err(Verdict::deny(Rule::Scope, AccessReason::OutsidePrefix));
+        }
+        let needed = match (self.action.in_scopes(), self.target.subject) {
+            // The permissions of a directory also open what is written after the key has been removed.
+            (Some(KeyAction::Share), Subject::Dir(..)) => Some(KeyAction::Settings),
+            (needed, _) => needed,
+        };
+        match needed.filter(|needed| !scope.actions.contains(*needed)) {
+            Some(missing) => Err(Verdict::deny(
+                Rule::Scope,
+                AccessReason::NotInScope(missing),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn ensure_within_limits(&self) -> Result<(), Verdict> {
+        let is_admin = self
+            .principal
+            .acting_user()
+            .is_some_and(|(user, _)| user.admin);
+        let (rule, why) = match self.action {
+            Action::Publish if self.target.ceilings().forbids_public_access => {
+                (Rule::Ceiling, AccessReason::PublicAccessForbidden)
+            }
+            Action::Publish if self.buckets.iter().any(|it| it.block().block_public_acls) => {
+                (Rule::PublicAccessBlock, AccessReason::PublicAccessBlocked)
+            }
+            // Administrators need snapshots for backups.
+            Action::Snapshot if !is_admin && self.target.ceilings().forbids_snapshots => {
+                (Rule::Ceiling, AccessReason::SnapshotsForbidden)
+            }
+            // Locked versions take space that not even an administrator can free.
+            Action::ConfigureObjectLock if !is_admin && !self.principal.is_in_lock_group => {
+                (Rule::Administrator, AccessReason::NotInLockGroup)
+            }
+            _ => return Ok(()),
+        };
+        Err(Verdict::deny(rule, why))
+    }
+
+    fn by_own_rights(&self) -> Check {
+        match &self.principal.role {
+            Role::Anonymous => Err(Verdict::deny(Rule::Anonymous, AccessReason::NotPublic)),
+            Role::SharedMount(_) if self.is_system_call() => Ok(Rule::Kernel),
+            Role::SharedMount(local) => self.rights_of(&local.user).check_at_entry(self.action),
+            _ => self.rights_of(&self.principal.user).check(self.action),
+        }
+    }
+
+    /// Returns whether a kernel knows the action, and checks it with groups that the mount cannot see.
+    fn is_system_call(&self) -> bool {
+        use Action as A;
+        let is_read = matches!(
+            self.action,
+            A::Lookup | A::ListNames | A::List | A::Read | A::ReadTags
+        );
+        let is_write = matches!(self.action, A::Create | A::Write | A::Delete);
+        let sets_attrs = matches!(
+            self.action,
+            A::SetTags | A::SetXattrs | A::SetTimes | A::SetPermissions
+        );
+        !self.target.details.is_implied && (is_read || is_write || sets_attrs)
+    }
+
+    /// Fails with a Deny. Otherwise returns the result `so_far`, or the Allow that improves it.
+    fn apply_policy(
+        &self,
+        bucket: &Bucket,
+        so_far: Check,
+        steps: &mut u64,
+    ) -> Result<Check, Verdict> {
+        let Some(policy) = bucket.policy() else {
+            return Ok(so_far);
+        };
+        let needs_grant = so_far.is_err() && self.accepts_grants();
+        let author = needs_grant
+            .then(|| bucket.author(DocumentKind::Policy, self.target.path))
+            .flatten();
+        let allows = if author.is_none() {
+            Allows::None
+        } else if bucket.block().restrict_public_buckets
+            || self.target.ceilings().forbids_public_access
+        {
+            Allows::NotPublic
+        } else {
+            Allows::All
+        };
+        let query = PolicyQuery {
+            principal: self.principal,
+            target: self.target,
+            bucket,
+            policy,
+            allows,
+            steps,
+        };
+        let depth = bucket.depth;
+        let deny = |number, why| Err(Verdict::deny(Rule::Statement { depth, number }, why));
+        match (query.effect_on(self.action), author) {
+            (Some((_, Effect::TooCostly)), _) => deny(0, AccessReason::PolicyTooCostly),
+            (Some((action, Effect::Deny(statement))), _) => {
+                deny(statement, AccessReason::PolicyDenies { action, statement })
+            }
+            (Some((_, Effect::Allow(number))), Some(author)) => Ok(match self.granted_by(author) {
+                Ok(_) => Ok(Rule::Statement { depth, number }),
+                Err(denied) => Err(Verdict {
+                    rule: Rule::BeyondAuthor { depth, number },
+                    ..denied
+                }),
+            }),
+            _ => Ok(so_far),
+        }
+    }
+
+    fn by_s3_acl(&self) -> Option<Rule> {
+        let is_ignored = self.target.ceilings().forbids_public_access
+            || self.buckets.iter().any(|it| it.block().ignore_public_acls);
+        if is_ignored || !self.accepts_grants() {
+            return None;
+        }
+        self.by_object_acl()
+            .or_else(|| self.by_bucket_acl(self.buckets.last()?))
+    }
+
+    fn by_object_acl(&self) -> Option<Rule> {
+        let (Action::Lookup | Action::Read, Subject::File(file)) =
+            (self.action, self.target.subject)
+        else {
+            return None;
+        };
+        let public: PublicObject = file.attrs.extensions.get()?;
+        let reads_for = self.principal.facts.reads_for;
+        let applies = self.is_grantee_of(public.acl)
+            && reads_for.is_none_or(|action| action == PolicyAction::GetObject)
+            && is_at_or_below(self.target.path, &public.bucket)
+            && self.rights_of(&public.author).check(Action::Read).is_ok();
+        applies.then_some(Rule::ObjectAcl)
+    }
+
+    fn by_bucket_acl(&self, bucket: &Bucket) -> Option<Rule> {
+        let acl = bucket.acl().filter(|acl| self.is_grantee_of(*acl))?;
+        let is_covered = match self.action {
+            Action::Lookup | Action::ListNames | Action::List => true,
+            // A listing would show that the key is missing.
+            Action::Read => matches!(self.target.subject, Subject::Name),
+            Action::Create | Action::Write | Action::Delete => {
+                acl == CannedAcl::PublicReadWrite && bucket.depth < self.target.ancestors.count
+            }
+            _ => false,
+        };
+        let author = bucket.author(DocumentKind::Acl, self.target.path)?;
+        let applies = is_covered && self.granted_by(author).is_ok();
+        applies.then_some(Rule::BucketAcl {
+            depth: bucket.depth,
+        })
+    }
+
+    /// As in AWS, no policy applies to a run. It never reads or writes content.
+    fn by_lifecycle_rules(&self) -> Check {
+        use Action as A;
+        let no_rules = Verdict::deny(Rule::Lifecycle, AccessReason::NoLifecycleRules);
+        let bucket = self.buckets.last().ok_or(no_rules)?;
+        let is_needed = match self.action {
+            A::Lookup | A::ListNames | A::List | A::ListVersions | A::ListUploads => true,
+            A::ReadTags | A::ReadRetention | A::ReadLegalHold | A::ReadSettings => true,
+            A::Delete | A::Erase | A::AbortUpload => bucket.depth < self.target.ancestors.count,
+            _ => false,
+        };
+        let author = bucket.author(DocumentKind::Lifecycle, self.target.path);
+        let may_start = self.principal.admin || self.principal.uid == bucket.owner;
+        let applies = is_needed && may_start && !self.target.details.is_in_snapshot;
+        self.rights_of(author.filter(|_| applies).ok_or(no_rules)?)
+            .check(self.action)?;
+        // A user's client chooses what a run deletes, so it gets no more than that user's own rules would.
+        self.rights_of(&self.principal.user).check(self.action)?;
+        Ok(Rule::Lifecycle)
+    }
+
+    /// The kernel of a shared mount would overrule a grant.
+    fn accepts_grants(&self) -> bool {
+        matches!(self.principal.role, Role::User | Role::Anonymous)
+            && !self.target.details.is_in_snapshot
+    }
+
+    fn is_grantee_of(&self, acl: CannedAcl) -> bool {
+        acl != CannedAcl::AuthenticatedRead || self.principal.role != Role::Anonymous
+    }
+
+    fn granted_by(&self, author: &User) -> Check {
+        let grantee = self.principal.acting_user().map(|(user, _)| user.uid);
+        Rights {
+            grantee,
+            ..self.rights_of(author)
+        }
+        .check(self.action)
+    }
+
+    fn rights_of<'r>(&'r self, user: &'r User) -> Rights<'r> {
+        Rights {
+            user,
+            grantee: None,
+            target: self.target,
+        }
+    }
+}

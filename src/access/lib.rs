@@ -1,0 +1,46 @@
+//! Who may do what. [`decide()`] is the only function that says so: shards call it for every read and
+//! change, in the state that they serve. Gateways authenticate and supply [`Facts`], but decide nothing.
+//! All of this crate is pure. `docs/design/security/permissions.md` explains the design.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `principal`, `scope` | who asks, through which connection and with which credential |
+//! | `action` | what is asked |
+//! | `acl`, `permissions` | owners, mode bits and POSIX ACLs, as Linux evaluates them |
+//! | [`policy`] | the language of bucket policies |
+//! | `documents`, `settings` | what a directory stores for everything below it |
+//! | `bucket` | the parsed documents of a bucket, and their cache |
+//! | `target` | an entry, with what the walk to it has found |
+//! | `verdict` | the answer, with the rule that gave it |
+//! | `rights` | what owners, modes and ACLs let a user do |
+//! | `statements` | what a bucket's policy says about an action |
+//! | `decide` | the order of all rules |
+
+mod acl;
+mod action;
+mod bucket;
+mod decide;
+mod documents;
+mod permissions;
+pub mod policy;
+mod principal;
+mod rights;
+mod scope;
+mod settings;
+mod statements;
+mod target;
+mod verdict;
+
+pub use acl::{AccessAcl, Acl, AclEntry, AclTag, DefaultAcl};
+pub use action::Action;
+pub use bucket::Bucket;
+pub use decide::decide;
+pub use documents::{
+    CannedAcl, Document, DocumentKind, Documents, PublicAccessBlock, PublicObject, TAGS_XATTR,
+};
+pub use permissions::{Permissions, READ, SEARCH, SET_GID, STICKY, WRITE};
+pub use principal::{Facts, HeaderFact, LocalUser, Principal, Role, User};
+pub use scope::{KeyActions, Scope};
+pub use settings::{Ceilings, DirSettings};
+pub use target::{Ancestors, Details, Subject, Target};
+pub use verdict::{Rule, Verdict};

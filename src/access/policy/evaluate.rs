@@ -1,0 +1,137 @@
+//! Pure: a whole policy, and its verdict on a request.
+
+use super::json::{Json, Parsed, reject_rest};
+use super::pattern::Matcher;
+use super::request::{Request, Resource};
+use super::statement::Statement;
+use dfs_core::error::{Error, Result};
+
+/// A valid bucket policy.
+pub struct Policy {
+    bucket: String,
+    statements: Vec<Statement>,
+    tests_existing_tags: bool,
+}
+
+/// What a policy says about a request, from the worst to the best. Statements are numbered from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// The evaluation takes too many steps, which denies the request.
+    TooCostly,
+    /// This Deny applies.
+    Deny(u16),
+    /// No statement applies.
+    Undecided,
+    /// This Allow applies, and no Deny.
+    Allow(u16),
+}
+
+/// The Allow statements that an evaluation considers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Allows {
+    None,
+    /// See [`Policy::is_public`].
+    NotPublic,
+    All,
+}
+
+impl Policy {
+    /// Parses the policy of the bucket with this name.
+    ///
+    /// # Errors
+    /// `usage` if any element is malformed or not supported, or names another bucket.
+    pub fn parse(text: &str, bucket: &str) -> Result<Policy> {
+        let statements = parse_statements(text, bucket)
+            .map_err(|why| Error::usage(format!("the policy is not valid ({why})")))?;
+        Ok(Policy {
+            bucket: bucket.to_owned(),
+            tests_existing_tags: statements.iter().any(Statement::tests_existing_tags),
+            statements,
+        })
+    }
+
+    /// Returns the policy that replaces a stored one which cannot be parsed.
+    pub(crate) fn deny_all(bucket: &str) -> Policy {
+        let text = r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"*","Resource":"*"}}"#;
+        Policy::parse(text, bucket).expect("it is valid for every bucket")
+    }
+
+    /// Evaluates a request in a bounded number of steps, which it adds to `steps`.
+    pub fn evaluate(&self, request: &Request<'_>, allows: Allows, steps: &mut u64) -> Effect {
+        let mut matcher = Matcher::new(request.user);
+        matcher.charge(self.statements.len());
+        let effect = self.find_effect(request, allows, &mut matcher);
+        *steps += matcher.steps();
+        if matcher.is_exhausted() {
+            Effect::TooCostly
+        } else {
+            effect
+        }
+    }
+
+    fn find_effect(
+        &self,
+        request: &Request<'_>,
+        allows: Allows,
+        matcher: &mut Matcher<'_>,
+    ) -> Effect {
+        let name = match request.resource {
+            Resource::Bucket => &self.bucket,
+            Resource::Object(key) | Resource::EveryKeyBelow(key) | Resource::AnyKeyBelow(key) => {
+                &[&self.bucket, "/", key].concat()
+            }
+        };
+        let numbered = || self.statements.iter().zip(1..=u16::MAX);
+        let mut not_denied = request.actions.0;
+        for (deny, number) in numbered().filter(|(it, _)| it.is_deny) {
+            if deny.actions & not_denied != 0 && deny.applies(request, name, matcher) {
+                not_denied &= !deny.actions;
+                if not_denied == 0 {
+                    return Effect::Deny(number);
+                }
+            }
+        }
+        if allows == Allows::None {
+            return Effect::Undecided;
+        }
+        numbered()
+            .filter(|(it, _)| !it.is_deny && it.actions & not_denied != 0)
+            .filter(|(it, _)| allows == Allows::All || !it.is_public())
+            .find(|(it, _)| it.applies(request, name, matcher))
+            .map_or(Effect::Undecided, |(_, number)| Effect::Allow(number))
+    }
+
+    /// Returns whether an Allow is for everyone, and not limited to given users or small networks.
+    pub fn is_public(&self) -> bool {
+        self.statements.iter().any(Statement::is_public)
+    }
+
+    /// Returns whether an effect can depend on the object's tags.
+    pub fn tests_existing_tags(&self) -> bool {
+        self.tests_existing_tags
+    }
+}
+
+fn parse_statements(text: &str, bucket: &str) -> Parsed<Vec<Statement>> {
+    let json: Json = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let mut fields = json.fields("it")?;
+    fields.remove("Id").map(|it| it.text("Id")).transpose()?;
+    let version = fields
+        .remove("Version")
+        .map(|it| it.text("Version"))
+        .transpose()?;
+    if !matches!(version.as_deref(), None | Some("2012-10-17" | "2008-10-17")) {
+        return Err("Version must be 2012-10-17".into());
+    }
+    let statements = fields.remove("Statement").ok_or("it has no Statement")?;
+    reject_rest(&fields)?;
+    let parse = |(json, number): (Json, usize)| {
+        Statement::parse(json, bucket).map_err(|why| format!("statement {number}: {why}"))
+    };
+    statements
+        .list("Statement")?
+        .into_iter()
+        .zip(1..)
+        .map(parse)
+        .collect()
+}

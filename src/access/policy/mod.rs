@@ -1,0 +1,19 @@
+//! Bucket policies in the language of AWS: a parser that rejects whatever would not be enforced, and
+//! an evaluator. All of it is pure.
+//!
+//! - `evaluate`: [`Policy`] and its [`Effect`]
+//! - `statement`, `condition`: the elements, and when they apply
+//! - `request`: what is asked
+//! - `pattern`: wildcards and variables; `json`: JSON without repeated names
+
+mod condition;
+mod evaluate;
+mod json;
+mod pattern;
+mod request;
+mod statement;
+#[cfg(test)]
+mod tests;
+
+pub use evaluate::{Allows, Effect, Policy};
+pub use request::{Actions, Fact, NamedUser, Request, Resource, Values};

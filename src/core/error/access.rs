@@ -1,0 +1,77 @@
+//! The denials that do not come from mode bits, with the wording of each.
+
+use crate::values::{KeyAction, PolicyAction};
+use serde::{Deserialize, Serialize};
+
+/// Why an action is denied. Sent by position: append only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessReason {
+    /// The path is outside the prefix of the access key.
+    OutsidePrefix,
+    /// The scope of the access key lacks this action.
+    NotInScope(KeyAction),
+    /// A Deny of a bucket policy applies. Statements are numbered from 1.
+    PolicyDenies {
+        action: PolicyAction,
+        statement: u16,
+    },
+    /// Evaluating the bucket policy takes too many steps.
+    PolicyTooCostly,
+    /// The request has no signature, and nothing opens its path to the public.
+    NotPublic,
+    /// An administrator's ceiling forbids public access.
+    PublicAccessForbidden,
+    /// An administrator's ceiling forbids snapshots.
+    SnapshotsForbidden,
+    /// The bucket's public access block forbids it.
+    PublicAccessBlocked,
+    /// The user is no administrator.
+    OnlyAdmin,
+    /// The user is neither an administrator nor in the group `object-lock`.
+    NotInLockGroup,
+    /// No lifecycle rules are in force at the path, or they cannot take this action.
+    NoLifecycleRules,
+}
+
+impl AccessReason {
+    pub(super) fn message(self) -> String {
+        let why = match self {
+            Self::OutsidePrefix => "the access key is limited to another path",
+            Self::NotInScope(action) => {
+                &format!("the access key lacks the action `{}`", action.name())
+            }
+            Self::PolicyDenies { action, statement } => &format!(
+                "the bucket policy denies {} in statement {statement}",
+                action.name()
+            ),
+            Self::PolicyTooCostly => "the bucket policy takes too long to evaluate for this path",
+            Self::NotPublic => "it is not public",
+            Self::PublicAccessForbidden => "an administrator has forbidden public access here",
+            Self::SnapshotsForbidden => "an administrator has forbidden snapshots here",
+            Self::PublicAccessBlocked => "the bucket's public access block forbids it",
+            Self::OnlyAdmin => "only an administrator may do this",
+            Self::NotInLockGroup => {
+                "only administrators and the group object-lock may configure Object Lock"
+            }
+            Self::NoLifecycleRules => "no lifecycle rules are in force here",
+        };
+        format!("permission denied ({why})")
+    }
+
+    pub(super) fn hint(self) -> &'static str {
+        match self {
+            Self::OutsidePrefix | Self::NotInScope(_) => "use another key, or an identity",
+            Self::PolicyDenies { .. } => "ask the bucket's owner",
+            Self::PolicyTooCostly => "ask the bucket's owner to use fewer wildcards",
+            Self::NotPublic => "sign the request; `dfs key create` makes an access key",
+            Self::PublicAccessForbidden | Self::SnapshotsForbidden | Self::OnlyAdmin => {
+                "ask an administrator"
+            }
+            Self::PublicAccessBlocked => "change the public access block first",
+            Self::NotInLockGroup => {
+                "ask an administrator to run `dfs group add object-lock` and `dfs user set USER --add-group object-lock`"
+            }
+            Self::NoLifecycleRules => "set the rules again if the bucket has another name or owner",
+        }
+    }
+}
