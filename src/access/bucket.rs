@@ -2,6 +2,7 @@
 //! that cache changes no result.
 
 use crate::documents::{CannedAcl, DocumentKind, Documents, PublicAccessBlock};
+use crate::lifecycle::Lifecycle;
 use crate::policy::Policy;
 use crate::principal::User;
 use dfs_core::types::Uid;
@@ -53,6 +54,11 @@ impl Bucket {
         self.parsed.policy.as_ref()
     }
 
+    /// Returns its lifecycle rules. They are in force only while they have an [`author`](Self::author).
+    pub fn lifecycle(&self) -> Option<&Lifecycle> {
+        self.parsed.lifecycle.as_ref()
+    }
+
     /// Returns its public access block; all false if it has none.
     pub fn block(&self) -> PublicAccessBlock {
         self.parsed.block
@@ -88,6 +94,7 @@ impl std::fmt::Debug for Bucket {
 struct Parsed {
     documents: Arc<Documents>,
     policy: Option<Policy>,
+    lifecycle: Option<Lifecycle>,
     block: PublicAccessBlock,
 }
 
@@ -106,9 +113,11 @@ impl Parsed {
         let block = documents.get(DocumentKind::PublicAccessBlock);
         let block =
             block.map(|it| PublicAccessBlock::parse(&it.text).unwrap_or(PublicAccessBlock::ALL));
+        let lifecycle = documents.get(DocumentKind::Lifecycle);
         Parsed {
             documents: documents.clone(),
             policy,
+            lifecycle: lifecycle.and_then(|it| Lifecycle::parse(&it.text).ok()),
             block: block.unwrap_or_default(),
         }
     }

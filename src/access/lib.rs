@@ -8,6 +8,7 @@
 //! | `action` | what is asked |
 //! | `acl`, `permissions` | owners, mode bits and POSIX ACLs, as Linux evaluates them |
 //! | [`policy`] | the language of bucket policies |
+//! | [`lifecycle`], [`tags`] | the documents of these names |
 //! | `documents`, `settings` | what a directory stores for everything below it |
 //! | `bucket` | the parsed documents of a bucket, and their cache |
 //! | `target` | an entry, with what the walk to it has found |
@@ -21,6 +22,7 @@ mod action;
 mod bucket;
 mod decide;
 mod documents;
+pub mod lifecycle;
 mod permissions;
 pub mod policy;
 mod principal;
@@ -28,6 +30,7 @@ mod rights;
 mod scope;
 mod settings;
 mod statements;
+pub mod tags;
 mod target;
 mod verdict;
 

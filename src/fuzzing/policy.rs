@@ -1,7 +1,7 @@
 //! The parsers and the evaluators of bucket policies and lifecycle rules.
 
+use dfs_access::lifecycle::{Configuration, Lifecycle, Stage, Subject};
 use dfs_core::types::{Uid, WallTime};
-use dfs_gateway_server::bucket::lifecycle::{Configuration, Lifecycle, Stage, Subject};
 use dfs_gateway_server::policy::{Action, Fact, Facts, Policy, Request, Resource, User, Verdict};
 
 /// Takes a key on the first line, and a policy after it. What is denied for a key must be denied

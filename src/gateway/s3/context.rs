@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dfs_client::access::lifecycle::Lifecycle;
 use dfs_client::types::{self, DfsPath, Kind, Precondition, ReadLevel, Uid, VersionId, Versioning};
 use dfs_client::{
     AttrChanges, Client, DirInfo, EntryInfo, Fs, Object, Objects, Op, OpIds, Reason, VersionStep,
     VersioningReason, XattrChange,
 };
-use dfs_gateway_server::bucket::lifecycle::Lifecycle;
 use dfs_gateway_server::{Gateway, Key as AccessKey, Peer};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, S3Result, dto, s3_error};

@@ -1,9 +1,9 @@
 //! The headers that say when a lifecycle rule deletes an object or aborts an upload. They take no
 //! request, because the guard has read the rules.
 
+use dfs_client::access::lifecycle::{Stage, Subject, last_modified};
 use dfs_client::types::{Timestamp, Xattrs};
 use dfs_client::{Object, Setting};
-use dfs_gateway_server::bucket::lifecycle::{Stage, Subject, last_modified};
 use s3s::dto;
 use time::OffsetDateTime;
 

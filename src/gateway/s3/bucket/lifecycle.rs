@@ -1,10 +1,10 @@
 //! GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle.
 
-use dfs_gateway_server::bucket::Document;
-use dfs_gateway_server::bucket::lifecycle::{
+use dfs_client::access::lifecycle::{
     AbortUploads, Conditions, Configuration, Expiration, Filter, NoncurrentExpiration, Rule,
     Status, Tag,
 };
+use dfs_gateway_server::bucket::Document;
 use s3s::{S3Request, S3Result, dto, s3_error};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

@@ -1,7 +1,8 @@
 //! The settings of a bucket that clients ask for. Only its ACL and tags can be changed.
 
+use dfs_client::access::tags as bucket_tags;
 use dfs_client::types::Xattrs;
-use dfs_gateway_server::bucket::{Document, tags as bucket_tags};
+use dfs_gateway_server::bucket::Document;
 use dfs_gateway_server::policy::{Action, Fact, Facts};
 use s3s::{S3Request, S3Result, dto, s3_error};
 

@@ -8,9 +8,9 @@
 //!
 //! The suffix keeps clients from taking an ETag for an MD5.
 
+use dfs_client::access::lifecycle::last_modified;
 use dfs_client::types::{self, FileInfo, Precondition, S3Checksum, VersionHistory, VersionId};
 use dfs_client::{Effect, OpOutput};
-use dfs_gateway_server::bucket::lifecycle::last_modified;
 use hex_simd::AsciiCase;
 use s3s::{S3Result, dto, s3_error};
 use time::OffsetDateTime;

@@ -2,11 +2,12 @@
 //! `x-amz-tagging`: `a=1&b=2`.
 
 use bytes::Bytes;
+use dfs_client::access::tags::validate;
 use dfs_client::types::Xattrs;
-use dfs_gateway_server::bucket::tags::validate;
 use s3s::{S3Result, dto, s3_error};
 
-pub(crate) use dfs_gateway_server::bucket::tags::{BUCKET_TAGS_MAX, XATTR};
+pub(crate) use dfs_client::access::TAGS_XATTR as XATTR;
+pub(crate) use dfs_client::access::tags::BUCKET_TAGS_MAX;
 
 /// The most tags of an object, as in AWS.
 pub(crate) const OBJECT_TAGS_MAX: usize = 10;

@@ -9,9 +9,9 @@ use crate::headers::etag;
 use crate::key::Key;
 use crate::list::query::{Query, Summary};
 use bytes::Bytes;
+use dfs_client::access::lifecycle::last_modified;
 use dfs_client::types::{FileVersion, Kind, VersionId};
 use dfs_client::{Code, ScanEntry, ScanItem};
-use dfs_gateway_server::bucket::lifecycle::last_modified;
 use s3s::dto::{
     DeleteMarkerEntry, ListObjectVersionsInput, ListObjectVersionsOutput, ObjectVersion,
     ObjectVersionStorageClass,

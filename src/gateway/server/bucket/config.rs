@@ -2,9 +2,9 @@
 
 use super::cors::Cors;
 use super::document::{Binding, Document};
-use super::lifecycle::Lifecycle;
-use super::tags;
 use crate::policy::{Action, Fact, Policy, Request, Verdict};
+use dfs_client::access::lifecycle::Lifecycle;
+use dfs_client::access::tags;
 use dfs_client::types::{Uid, Xattrs};
 use dfs_client::{Code, Error, Result};
 use serde::{Deserialize, Serialize};

@@ -4,19 +4,17 @@
 //! - `store`: [`Buckets`] reads, caches and changes them
 //! - `config`: [`BucketConfig`], the parsed documents that requests obey
 //! - `document`: [`Document`], and its form as an extended attribute
-//! - `cors`, `lifecycle/`, `tags`: the documents of these names
+//! - `cors`: the document of this name
 
 mod config;
 pub mod cors;
 mod document;
-pub mod lifecycle;
 mod name;
 mod store;
-pub mod tags;
 
 pub use config::{BucketConfig, PublicAccessBlock};
 pub use cors::Cors;
 pub use document::Document;
-pub(crate) use document::LIFECYCLE_RUN_XATTR;
+pub(crate) use document::{LIFECYCLE_RUN_XATTR, lifecycle_rules};
 pub use name::check_name;
 pub use store::{Buckets, DIRECTORY_DEFAULT};

@@ -6,11 +6,11 @@
 
 use super::config::BucketConfig;
 use super::document::{Binding, Document, LIFECYCLE_RUN_XATTR};
-use super::tags;
 use crate::key::Key;
 use crate::local_node::LocalNode;
 use crate::peer::Peer;
 use crate::policy::{Action, Facts, Request, Resource, User, Verdict};
+use dfs_client::access::tags;
 use dfs_client::types::{Attrs, DfsPath, Name, Precondition, Versioning, Xattrs};
 use dfs_client::{AttrChanges, Client, Code, DirInfo, EntryInfo, Env, Error, Op, OpIds};
 use dfs_client::{Reason, Result, XattrChange};

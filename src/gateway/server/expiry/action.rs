@@ -2,8 +2,8 @@
 
 use super::history::Candidate;
 use super::report::Outcome;
-use crate::bucket::lifecycle::{Due, Lifecycle, Stage, Subject};
-use crate::bucket::tags;
+use dfs_client::access::TAGS_XATTR;
+use dfs_client::access::lifecycle::{Due, Lifecycle, Stage, Subject};
 use dfs_client::types::{Attrs, DfsPath, FileVersion, Kind, ReadLevel, VersionId, Xattrs};
 use dfs_client::{
     Client, Code, Effect, EntryInfo, ExpiryState, LifecycleInfo, MultipartInfo, MultipartRef,
@@ -193,7 +193,7 @@ impl Actions {
             Err(error) if error.code == Code::NotFound => return Ok(None),
             result => result?,
         };
-        Ok(xattrs.0.get(tags::XATTR).and_then(|tags| {
+        Ok(xattrs.0.get(TAGS_XATTR).and_then(|tags| {
             self.due(Subject {
                 tags: Some(tags),
                 ..subject

@@ -1,6 +1,6 @@
 //! Pure: finds the stage of each version in a listing, which has those of a key newest first.
 
-use crate::bucket::lifecycle::{Stage, last_modified};
+use dfs_client::access::lifecycle::{Stage, last_modified};
 use dfs_client::types::{FileInfo, FileVersion, Kind, WallTime};
 
 /// A version that a rule may match.

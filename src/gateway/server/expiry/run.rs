@@ -3,7 +3,8 @@
 use super::action::Actions;
 use super::history::History;
 use super::report::{Observer, Outcome, Report};
-use crate::bucket::lifecycle::{Lifecycle, Stage};
+use crate::bucket::lifecycle_rules;
+use dfs_client::access::lifecycle::{Lifecycle, Stage};
 use dfs_client::types::{DfsPath, FileVersion};
 use dfs_client::{Client, Code, Error, Reason, Result, ScanEntry, ScanPage, ScanRequest};
 use futures::future::BoxFuture;
@@ -43,7 +44,7 @@ impl Run {
     /// `conflict` if a clock may be wrong, or the bucket has another owner or name than the rules.
     pub async fn start(client: &Client, bucket: &DfsPath, is_dry: bool) -> Result<Run> {
         let info = client.objects().lifecycle(bucket).await?;
-        let rules = Lifecycle::of_bucket(bucket, &info).map_err(|error| error.at(bucket))?;
+        let rules = lifecycle_rules(bucket, &info).map_err(|error| error.at(bucket))?;
         let is_versioned = client.versioning().state(bucket).await?.is_some();
         let scans = rules.prefixes().into_iter().rev().map(|prefix| PrefixScan {
             request: ScanRequest {

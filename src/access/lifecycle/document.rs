@@ -1,8 +1,8 @@
 //! Pure: the JSON that `aws s3api put-bucket-lifecycle-configuration` takes, without transitions.
 
-use crate::bucket::tags;
-use dfs_client::types::WallTime;
-use dfs_client::{Error, Result};
+use crate::tags;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::WallTime;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 

@@ -1,8 +1,7 @@
 //! Tests of the document and of the evaluator.
 
 use super::*;
-use dfs_client::LifecycleInfo;
-use dfs_client::types::{DfsPath, FileId, Uid, WallTime};
+use dfs_core::types::WallTime;
 
 const ONE_DAY: &str = r#""Expiration":{"Days":1}"#;
 const OBJECT: Subject<'_> = Subject {
@@ -97,22 +96,4 @@ fn all_conditions_must_hold() {
             "{conditions}"
         );
     }
-}
-
-#[test]
-fn rules_apply_only_to_the_bucket_that_they_were_set_for() {
-    let applies = |id, owner, path| {
-        let info = LifecycleInfo {
-            bucket: FileId(id),
-            owner: Uid(owner),
-            document: Some(format!("12 7 b/{}", document(&[ONE_DAY])).into()),
-            now: WallTime(0),
-            day_ms: 10,
-        };
-        Lifecycle::of_bucket(&DfsPath::parse(path).unwrap(), &info).is_ok()
-    };
-    assert!(applies(12, 7, "/s3/b"));
-    assert!(!applies(13, 7, "/s3/b"));
-    assert!(!applies(12, 8, "/s3/b"));
-    assert!(!applies(12, 7, "/s3/saved"));
 }

@@ -1,11 +1,8 @@
 //! Pure: the rules for tags, and the document with those of a bucket.
 
-use dfs_client::{Error, Result};
+use dfs_core::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// The attribute with the tags of an object, as `a=1&b=2`.
-pub const XATTR: &str = "user.s3.tags";
 
 /// The most tags of a bucket, as in AWS.
 pub const BUCKET_TAGS_MAX: usize = 50;

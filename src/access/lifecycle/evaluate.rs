@@ -1,9 +1,8 @@
 //! Pure: says when a version or an upload is due. Runs and response headers both ask here.
 
 use super::document::{Conditions, Configuration, Rule, Status, Tag};
-use crate::bucket::document::Binding;
-use dfs_client::types::{DfsPath, FileInfo, ImportedFrom, Timestamp, WallTime};
-use dfs_client::{Code, Error, LifecycleInfo, Result};
+use dfs_core::error::Result;
+use dfs_core::types::{FileInfo, ImportedFrom, Timestamp, WallTime};
 
 /// The enabled rules of a bucket.
 #[derive(Debug)]
@@ -58,21 +57,6 @@ impl Lifecycle {
         ))
     }
 
-    /// Returns the rules of a bucket, if they were set for its present owner and name.
-    pub(crate) fn of_bucket(bucket: &DfsPath, info: &LifecycleInfo) -> Result<Lifecycle> {
-        let stored = info.document.as_deref().and_then(Binding::decode);
-        let Some((binding, text)) = stored.filter(|(binding, _)| binding.id == info.bucket) else {
-            let error = Error::new(Code::NotFound, "the bucket has no lifecycle rules");
-            return Err(error.hint("set them through S3 or in the console"));
-        };
-        if binding.owner != info.owner || bucket.name().is_none_or(|it| it.as_str() != binding.name)
-        {
-            let why = "the lifecycle rules do not apply (the bucket has another owner or name now)";
-            return Err(Error::new(Code::Conflict, why).hint("set them again, or delete them"));
-        }
-        Lifecycle::parse(text)
-    }
-
     /// Returns the earliest action of any rule. An age is rounded up to the end of a day.
     pub fn due(&self, subject: &Subject<'_>, day_ms: u64) -> Option<Due<'_>> {
         let matching = self
@@ -96,7 +80,7 @@ impl Lifecycle {
     }
 
     /// Returns whether a rule within one of the [`prefixes`](Self::prefixes) needs more than live keys.
-    pub(crate) fn needs_history(&self, prefix: &str, is_versioned: bool) -> bool {
+    pub fn needs_history(&self, prefix: &str, is_versioned: bool) -> bool {
         let mut within = self
             .0
             .iter()
@@ -110,7 +94,8 @@ impl Lifecycle {
         })
     }
 
-    pub(crate) fn aborts_uploads(&self) -> bool {
+    /// Returns whether a rule applies to uploads.
+    pub fn aborts_uploads(&self) -> bool {
         self.0
             .iter()
             .any(|(_, rule)| rule.abort_incomplete_multipart_upload.is_some())
