@@ -32,6 +32,8 @@ mod settings;
 mod statements;
 pub mod tags;
 mod target;
+#[cfg(test)]
+mod tests;
 mod verdict;
 
 pub use acl::{AccessAcl, Acl, AclEntry, AclTag, DefaultAcl};

@@ -8,12 +8,12 @@ use crate::schema::cross_shard::CrossShard;
 use crate::schema::keys;
 use crate::schema::records::{Header, encode};
 use crate::state::content::pages;
-use crate::state::dir_delta::attrs_hash;
+use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::subtree::{self, SubtreeIter};
 use crate::state::write_batch::WriteBatch;
 use crate::{apply, check, read};
 use bytes::Bytes;
-use dfs_access::User;
+use dfs_access::{Document, DocumentKind, Documents, User};
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
@@ -28,6 +28,7 @@ use dfs_proto::{
 use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 /// A keyspace whose records are in memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -240,6 +241,38 @@ impl TestShard {
         self.keyspace.0.insert(keys::header(), encode(&header));
     }
 
+    /// Gives a directory a bucket document, without a command. Existing child shards do not get it.
+    pub fn install_document(&mut self, at: &str, author: &User, kind: DocumentKind, text: &str) {
+        if kind == DocumentKind::Policy {
+            dfs_access::policy::Policy::parse(text, path(at).name().unwrap().as_str()).unwrap();
+        }
+        let inode = self.inode(at);
+        let mut batch = WriteBatch::new(&self.keyspace).unwrap();
+        let mut record = batch.dir(inode).unwrap().clone();
+        let documents = record.settings.documents.take();
+        let mut by_kind = documents.map(|it| it.by_kind().clone()).unwrap_or_default();
+        let document = Document {
+            text: text.to_owned(),
+            author: author.clone(),
+            path: path(at),
+            owner: record.attrs.uid,
+        };
+        by_kind.insert(kind, document);
+        record.settings.documents = Documents::new(by_kind).map(Arc::new);
+        let hash = batch.set_dir(inode, Some(record)).unwrap();
+        batch
+            .apply_delta_up(inode, DirDelta::checksum(hash), None)
+            .unwrap();
+        let changes = batch.finish();
+        self.keyspace.write(changes);
+        self.check();
+    }
+
+    /// Like [`install_document`](Self::install_document), for a [`bucket_policy`].
+    pub fn install_policy(&mut self, at: &str, author: &User, statements: &[&str]) {
+        self.install_document(at, author, DocumentKind::Policy, &bucket_policy(statements));
+    }
+
     /// Returns the keys of a table.
     pub fn keys(&self, table: u8) -> Vec<Bytes> {
         let all = self.keyspace.0.keys();
@@ -329,29 +362,63 @@ impl TestShard {
 
 /// Returns an ordinary user: uid 1000, in the groups 1000 and 50.
 pub fn ann() -> Principal {
-    Principal::from(User {
-        uid: Uid(1_000),
-        gid: Gid(1_000),
-        groups: vec![Gid(50)],
-        admin: false,
-    })
+    named(
+        "ann",
+        User {
+            uid: Uid(1_000),
+            gid: Gid(1_000),
+            groups: vec![Gid(50)],
+            admin: false,
+        },
+    )
 }
 
 /// Returns another ordinary user: uid 1001, in the groups 1001 and 50.
 pub fn bob() -> Principal {
-    Principal::from(User {
-        uid: Uid(1_001),
-        gid: Gid(1_001),
-        ..ann().user
-    })
+    named(
+        "bob",
+        User {
+            uid: Uid(1_001),
+            gid: Gid(1_001),
+            ..ann().user
+        },
+    )
 }
 
 /// Returns the first administrator.
 pub fn admin() -> Principal {
-    Principal::from(User {
-        admin: true,
-        ..User::default()
-    })
+    named(
+        "admin",
+        User {
+            admin: true,
+            ..User::default()
+        },
+    )
+}
+
+/// Returns a user whom a policy can name.
+pub fn named(name: &str, user: User) -> Principal {
+    Principal {
+        name: name.to_owned(),
+        ..Principal::from(user)
+    }
+}
+
+/// Returns a bucket policy from statements such as `Allow bob s3:GetObject b/*`. A fifth word is the
+/// condition, in JSON.
+pub fn bucket_policy(statements: &[&str]) -> String {
+    let statements = statements.iter().map(|statement| {
+        let words = Vec::from_iter(statement.splitn(5, ' '));
+        let condition = words.get(4).map(|it| format!(r#","Condition":{it}"#));
+        format!(
+            r#"{{"Effect":"{}","Principal":{{"AWS":"{}"}},"Action":"{}","Resource":"arn:aws:s3:::{}"{}}}"#,
+            words[0], words[1], words[2], words[3], condition.unwrap_or_default()
+        )
+    });
+    format!(
+        r#"{{"Statement":[{}]}}"#,
+        Vec::from_iter(statements).join(",")
+    )
 }
 
 /// Parses a path that is known to be valid.

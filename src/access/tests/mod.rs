@@ -1,0 +1,4 @@
+//! Tests of [`decide`](crate::decide()), by topic.
+
+mod fixtures;
+mod order;
