@@ -126,17 +126,30 @@ pub struct LocalUser {
 }
 
 /// What the conditions of a policy can test, and a shard cannot see. Only nodes supply them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Facts {
     /// The other end of the connection: `aws:SourceIp`. `None`: unknown.
     pub address: Option<IpAddr>,
     /// The connection is not encrypted: the opposite of `aws:SecureTransport`.
     pub is_plaintext: bool,
     /// Only those that the request's operation acts on. A client could add others to meet a condition.
-    pub headers: BTreeMap<HeaderFact, String>,
+    /// `None`: the value is too long, so a condition on it holds for a Deny and not for an Allow.
+    pub headers: BTreeMap<HeaderFact, Option<String>>,
     /// The gateway reveals only as much of what it reads as this action does, so a policy judges its
     /// reads as this action. GetObjectAcl, for example, must open the object.
     pub reads_for: Option<PolicyAction>,
+}
+
+impl Facts {
+    /// Records a header. The bounds keep requests and log entries small.
+    pub fn set_header(&mut self, name: HeaderFact, value: &str) {
+        let bytes_max = match name {
+            HeaderFact::Referer | HeaderFact::UserAgent | HeaderFact::CopySource => 2_048,
+            _ => 64,
+        };
+        let value = (value.len() <= bytes_max).then(|| value.to_owned());
+        self.headers.insert(name, value);
+    }
 }
 
 /// A header or parameter of an HTTP request that is a condition key.

@@ -15,7 +15,7 @@ use dfs_core::error::Result;
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_env::Env;
 use dfs_net::ClientTls;
-use dfs_proto::{CallerInfo, HelloResponse, LockToken};
+use dfs_proto::{CallerInfo, HelloResponse, LockToken, RequestContext};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -178,6 +178,19 @@ impl Client {
         client
     }
 
+    /// Returns a clone whose requests have this context. It shares the sessions, and it shares requests
+    /// with the clones whose context is equal.
+    pub fn with_context(&self, context: RequestContext) -> Client {
+        let mut client = self.clone();
+        client.rpc.set_context(context);
+        client
+    }
+
+    /// Returns the context of this client's requests.
+    pub fn context(&self) -> RequestContext {
+        self.rpc.context()
+    }
+
     /// Returns a clone whose file handles read the user's own files whatever their mode, as a
     /// process may that has created such a file.
     pub fn with_owner_override(&self) -> Client {
@@ -231,6 +244,16 @@ impl Client {
         Client {
             rpc: self.rpc.for_key(&grant.text(), caller),
             memory: Arc::new(self.memory.for_rate(caller.limits.bytes_per_second)),
+            embedded_bytes_max: self.embedded_bytes_max,
+            cancellation: None,
+        }
+    }
+
+    /// Like [`Client::with_access_key`], for requests without a signature. No context changes their role.
+    pub fn anonymous(&self) -> Client {
+        Client {
+            rpc: self.rpc.for_anonymous(),
+            memory: self.memory.clone(),
             embedded_bytes_max: self.embedded_bytes_max,
             cancellation: None,
         }

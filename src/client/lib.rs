@@ -237,5 +237,6 @@ pub use dfs_proto::{ExpiryState, NewLock, NewRetention, VersionStep};
 pub use dfs_proto::{Filter, FindPosition, FindRequest, SizeTest};
 pub use dfs_proto::{LifecycleInfo, ScanPage};
 pub use dfs_proto::{Located, PosixAttrs, PosixOptions};
+pub use dfs_proto::{RequestContext, RequestedRole};
 pub use dfs_proto::{ScanEntry, ScanItem, ScanRequest};
 pub use dfs_proto::{SubtreeTag, snapshot_of};

@@ -1,8 +1,8 @@
 //! The user behind a client request, and how errors are presented to that user.
 
-use dfs_access::User;
+use dfs_access::{Facts, Role, Scope, User};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{CaGeneration, DfsPath, Gid, Uid};
+use dfs_core::types::{CaGeneration, DfsPath, Gid, Uid, WallTime};
 use dfs_net::Account;
 use dfs_proto::delegation::HolderId;
 use dfs_proto::{AccessKey, RateLimits};
@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) const ADMIN: &str = "admin";
 /// The uid of the first administrator, to whom automatic splits and merges are attributed.
 pub(crate) const ADMIN_UID: Uid = Uid(0);
+/// The group whose members may configure Object Lock in their own directories.
+pub(crate) const OBJECT_LOCK_GROUP: &str = "object-lock";
 
 /// The caller of a request: the user that its certificate names, with the ids that the cluster view
 /// has for that user. `Cluster::identify` builds it.
@@ -43,6 +45,19 @@ pub(crate) struct Caller {
     pub cancellation: Cancellation,
     /// The holder whose delegations this read does not recall.
     pub holder: Option<HolderId>,
+    /// The user is in the group [`OBJECT_LOCK_GROUP`].
+    pub is_in_lock_group: bool,
+    pub context: Arc<CallerContext>,
+}
+
+/// The parts of a [`Principal`] that depend on the request, and not on the account.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CallerContext {
+    pub role: Role,
+    /// Restricts a caller without a signature; `None` for all others.
+    pub anonymous_scope: Option<Scope>,
+    pub facts: Facts,
+    pub time: WallTime,
 }
 
 /// Tells a change that its client no longer waits for it. Clones share their state. The default is
@@ -91,17 +106,28 @@ impl Caller {
             cancellation: Cancellation::default(),
             holder: None,
             issuer: None,
+            is_in_lock_group: false,
+            context: Arc::default(),
         }
     }
 
     /// Returns the caller as a shard's log records it.
     pub fn principal(&self) -> Principal {
-        Principal::from(User {
+        let user = User {
             uid: self.uid,
             gid: self.gid,
             groups: self.groups.clone(),
             admin: self.admin,
-        })
+        };
+        Principal {
+            user,
+            name: self.user.clone(),
+            is_in_lock_group: self.is_in_lock_group,
+            role: self.context.role.clone(),
+            scope: self.context.anonymous_scope.clone(),
+            facts: self.context.facts.clone(),
+            time: self.context.time,
+        }
     }
 
     /// Describes the caller's read of these paths, for the check against write delegations.

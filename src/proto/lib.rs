@@ -110,7 +110,7 @@ pub use change::snapshot::{
 };
 pub use change::version::{ExpiryState, NewLock, NewRetention, VersionStep};
 pub use client::facts::{KeyAccess, RequestCost, RequestFacts, RequestPaths};
-pub use client::frame::RequestHeader;
+pub use client::frame::{RequestContext, RequestHeader, RequestedRole};
 pub use client::kind::CallKind;
 pub use client::{ClientRequest, ClientResponse};
 pub use cluster::heartbeat::{

@@ -177,7 +177,10 @@ impl Key {
             Key::Header(name) if name.describes_object() && values.skips_object_headers => {
                 Fact::CheckedElsewhere
             }
-            Key::Header(name) => known(facts.headers.get(name).map(String::as_str)),
+            Key::Header(name) => match facts.headers.get(name) {
+                Some(None) => Fact::Unknown,
+                value => known(value.and_then(Option::as_deref)),
+            },
             Key::RequestTag(name) => {
                 expand(values.request_tags, |all| tag(all, Some(name), matcher))
             }

@@ -24,7 +24,7 @@ fn parse(changes: &[Value]) -> dfs_core::error::Result<Policy> {
 static FACTS: LazyLock<Facts> = LazyLock::new(|| Facts {
     address: "::ffff:10.1.2.3".parse().ok(),
     is_plaintext: true,
-    headers: [(HeaderFact::MaxKeys, "10".into())].into(),
+    headers: [(HeaderFact::MaxKeys, Some("10".into()))].into(),
     reads_for: None,
 });
 

@@ -10,10 +10,10 @@ use crate::state::sessions::Sessions;
 use crate::state::watermarks::ReadWatermarks;
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{ChunkRange, DfsPath, FileVersion, GroupId, Name, NodeId};
+use dfs_core::types::{ChunkRange, DfsPath, FileVersion, Gid, GroupId, Name, NodeId, Uid};
 use dfs_env::Env;
 use dfs_proto::delegation::HolderId;
-use dfs_proto::{CallKind, RequestHeader};
+use dfs_proto::{CallKind, RequestContext, RequestHeader, RequestedRole};
 use dfs_proto::{
     CallerInfo, ClientRequest, ClientResponse, EntryInfo, HelloResponse, LockToken, Op, OpOutput,
     Page, Proof, Resolved,
@@ -35,6 +35,9 @@ const RANGE_REQUESTS_MAX: usize = 2;
 /// The node that a request was sent to, if any was reachable, and its response.
 pub(super) type Attempted = (Option<NodeId>, Result<ClientResponse>);
 
+/// The calls that may share a request, which has one shard and one context.
+pub(super) type SharingKey = (GroupId, Option<Arc<RequestContext>>);
+
 /// Sends the requests of one user or access key. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Rpc {
@@ -47,6 +50,8 @@ pub(crate) struct Rpc {
     pub(crate) interceptor: Option<Arc<dyn Interceptor>>,
     /// The holder whose delegations its requests do not recall.
     pub(super) holder: Option<HolderId>,
+    /// `None`: the default.
+    pub(super) context: Option<Arc<RequestContext>>,
 }
 
 /// The result of a request that an [`Interceptor`] has served; `None`: the caller must send it.
@@ -99,10 +104,10 @@ pub(super) struct RpcState {
     pub(super) owners: ChunkLocations,
     pub(super) watermarks: ReadWatermarks,
     /// Small changes, commits of file handles, stats and opens that wait for a shared request.
-    pub(super) changes: Batcher<Op, OpOutput>,
-    pub(super) commits: Batcher<Op, OpOutput>,
-    pub(super) stats: Batcher<Vec<DfsPath>, Vec<Result<EntryInfo>>>,
-    pub(super) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved>,
+    pub(super) changes: Batcher<Op, OpOutput, SharingKey>,
+    pub(super) commits: Batcher<Op, OpOutput, SharingKey>,
+    pub(super) stats: Batcher<Vec<DfsPath>, Vec<Result<EntryInfo>>, SharingKey>,
+    pub(super) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved, SharingKey>,
     /// Small mutations, each with its own id, that wait for a `MutateMany`.
     pub(super) mutations: Batcher<RequestFrame, Attempted>,
     /// Ranges of chunks that wait for a `GetRanges`. Each gets its outboard and its packets.
@@ -117,7 +122,8 @@ pub(super) struct RpcState {
 /// The access key that a client acts for.
 #[derive(Clone)]
 struct ActingKey {
-    id: String,
+    /// `None`: the requests have no signature.
+    id: Option<String>,
     prefix: Option<DfsPath>,
     /// Describes the key's user. The pool's hello response describes the node.
     hello: HelloResponse,
@@ -197,6 +203,7 @@ impl Rpc {
             overrides_as_owner: false,
             interceptor: None,
             holder: None,
+            context: None,
         }
     }
 
@@ -213,13 +220,17 @@ impl Rpc {
     /// Returns an `Rpc` of the same user that shares only the connections.
     pub(crate) fn separate(&self) -> Rpc {
         let key = self.state.key.clone();
-        Rpc::new(
+        let rpc = Rpc::new(
             self.env().clone(),
             self.pool().clone(),
             self.timeout(),
             InFlightChanges::default(),
             key,
-        )
+        );
+        Rpc {
+            context: self.context.clone(),
+            ..rpc
+        }
     }
 
     /// Returns an `Rpc` for the user of a pool's certificate.
@@ -247,9 +258,28 @@ impl Rpc {
             extensions: own.extensions.clone(),
             ..*own
         });
-        let id = id.to_owned();
+        let id = Some(id.to_owned());
         let prefix = caller.key.as_ref().map(|key| key.scope.prefix.clone());
-        let key = Some(ActingKey { id, prefix, hello });
+        self.acting_for(ActingKey { id, prefix, hello })
+    }
+
+    /// Like [`Rpc::for_key`], for requests without a signature.
+    pub(crate) fn for_anonymous(&self) -> Rpc {
+        let hello = self.with_hello(|own| HelloResponse {
+            user: (Uid::ANONYMOUS, String::new()),
+            group: (Gid(Uid::ANONYMOUS.0), String::new()),
+            admin: false,
+            ..own.clone()
+        });
+        self.acting_for(ActingKey {
+            id: None,
+            prefix: None,
+            hello,
+        })
+    }
+
+    fn acting_for(&self, key: ActingKey) -> Rpc {
+        let key = Some(key);
         let env = self.env().clone();
         let pool = self.pool().clone();
         Rpc::new(env, pool, self.timeout(), InFlightChanges::default(), key)
@@ -281,6 +311,18 @@ impl Rpc {
         self.lock_tokens = (!tokens.is_empty()).then(|| tokens.into());
     }
 
+    pub(crate) fn context(&self) -> RequestContext {
+        let mut context = self.context.as_deref().cloned().unwrap_or_default();
+        if self.state.key.as_ref().is_some_and(|key| key.id.is_none()) {
+            context.role = RequestedRole::Anonymous;
+        }
+        context
+    }
+
+    pub(crate) fn set_context(&mut self, context: RequestContext) {
+        self.context = (context != RequestContext::default()).then(|| Arc::new(context));
+    }
+
     pub(crate) fn override_as_owner(&mut self) {
         self.overrides_as_owner = true;
     }
@@ -303,8 +345,8 @@ impl Rpc {
         self.encode_with(RequestHeader::default(), request)
     }
 
-    /// Encodes a request for a connection or a bulk stream, and counts it. Adds the client's key and
-    /// holder to the header.
+    /// Encodes a request for a connection or a bulk stream, and counts it. Adds the client's key,
+    /// context and holder to the header.
     pub(super) fn encode_with(
         &self,
         mut header: RequestHeader,
@@ -312,7 +354,8 @@ impl Rpc {
     ) -> RequestFrame {
         let kind = request.facts().kind;
         self.state.requests[kind as usize].fetch_add(1, Ordering::Relaxed);
-        header.key = self.state.key.as_ref().map(|key| key.id.clone());
+        header.key = self.state.key.as_ref().and_then(|key| key.id.clone());
+        header.context = self.context();
         // A change names its holder itself, because the log must have it.
         header.holder = self.holder.filter(|_| kind != CallKind::Mutate);
         RequestFrame(request.encode_with(&header))

@@ -4,7 +4,7 @@
 use crate::api::error::{exactly, invalid_response, is_transient, user_error};
 use crate::rpc::call::Destination;
 use crate::rpc::change::{ChangeRequest, is_redirect};
-use crate::rpc::component::Rpc;
+use crate::rpc::component::{Rpc, SharingKey};
 use crate::state::batcher::Batcher;
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
@@ -67,14 +67,14 @@ impl Rpc {
         let found = self
             .state
             .stats
-            .call(self.env(), shard, cost, paths, send)
+            .call(self.env(), self.sharing_key(shard), cost, paths, send)
             .await;
         found.map_err(|error| error.at(&last))
     }
 
     async fn send_shared(
         &self,
-        batcher: &Batcher<Op, OpOutput>,
+        batcher: &Batcher<Op, OpOutput, SharingKey>,
         op: Op,
         outcome_wait: Duration,
     ) -> Result<OpOutput> {
@@ -115,7 +115,9 @@ impl Rpc {
                 }
             };
             let op = change.ops[0].clone();
-            let sent = batcher.call(self.env(), shard, bytes, op, send).await;
+            let sent = batcher
+                .call(self.env(), self.sharing_key(shard), bytes, op, send)
+                .await;
             if !is_redirect(&sent) {
                 return sent.map_err(at_path);
             }
@@ -123,6 +125,10 @@ impl Rpc {
         let sent = self.send(&change).await;
         sent.and_then(|sent| Ok(sent.into_single()?.1))
             .map_err(at_path)
+    }
+
+    fn sharing_key(&self, shard: GroupId) -> SharingKey {
+        (shard, self.context.clone())
     }
 
     /// Returns false if this path could fail an entire request: it is outside the key's scope, or
@@ -169,7 +175,7 @@ impl Rpc {
                 let bytes = path.as_str().len();
                 self.state
                     .opens
-                    .call(self.env(), shard, bytes, file, send)
+                    .call(self.env(), self.sharing_key(shard), bytes, file, send)
                     .await
             }
             _ => {

@@ -23,6 +23,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 /// Several times what a commit takes in a rack.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(25);
 
+/// From this many queues on, the idle ones are dropped. A gateway has one for each of its clients.
+const QUEUES_KEPT: usize = 256;
+
 /// The batches of calls of type `Q`, whose results have type `A`. `K` names a group of calls.
 pub(crate) struct Batcher<Q, A, K = GroupId> {
     queues: Mutex<BTreeMap<K, Queue<Q, A>>>,
@@ -124,6 +127,9 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static, K: Ord> Batcher<Q, A, 
         reply: oneshot::Sender<Result<A>>,
     ) -> Option<Queue<Q, A>> {
         let mut queues = self.queues.lock();
+        if queues.len().is_multiple_of(QUEUES_KEPT) && !queues.contains_key(&group) {
+            queues.retain(|_, queue| Arc::strong_count(&queue.turn) > 1);
+        }
         let queue = queues.entry(group).or_insert_with(|| self.new_queue());
         if let Some(batch) = &mut *queue.newest.lock()
             && batch.calls.len() < BATCH_ITEMS_MAX

@@ -1,7 +1,7 @@
 //! Admits peers and identifies callers, from the users and groups in the cluster view. A request
 //! needs the root group only if its user is newer than this node's view.
 
-use crate::caller::{Caller, Cancellation};
+use crate::caller::{Caller, Cancellation, OBJECT_LOCK_GROUP};
 use crate::cluster::component::Cluster;
 use crate::cluster::routing::RoutePage;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -114,6 +114,9 @@ impl Cluster {
         if user.revoked {
             return Err(Error::new(Code::Denied, user_removed(name)));
         }
+        let mut groups = view.cluster.accounts.groups.iter();
+        let lock_group = groups.find(|group| group.name == OBJECT_LOCK_GROUP);
+        let is_member = |gid| user.gid == gid || user.groups.contains(&gid);
         Ok(Caller {
             user: name.clone(),
             uid: user.uid,
@@ -127,6 +130,8 @@ impl Cluster {
             cancellation: Cancellation::default(),
             holder: None,
             issuer: None,
+            is_in_lock_group: lock_group.is_some_and(|group| is_member(group.gid)),
+            context: Arc::default(),
         })
     }
 

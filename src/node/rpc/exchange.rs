@@ -8,6 +8,7 @@ use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::replica::group::Group;
 use crate::rpc::cancel;
+use crate::rpc::identify::may_act_for_keys;
 use crate::rpc::key_scope::ensure_in_scope;
 use crate::rpc::labels::label_nodes;
 use crate::status::metrics::Sample;
@@ -17,9 +18,9 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
 use dfs_core::types::{ChunkRange, FeatureLevel};
-use dfs_net::{Account, Incoming, Peer, Stream};
+use dfs_net::{Incoming, Peer, Stream};
 use dfs_proto::call::client::PutChunk;
-use dfs_proto::{BucketGrant, ClientRequest, ClientResponse, RequestHeader};
+use dfs_proto::{ClientRequest, ClientResponse, RequestHeader};
 use dfs_store::chunks::Verification;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -54,7 +55,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         let took = node.env.clock.now().saturating_sub(started);
         node.status.metrics().record(sample, took, failure);
     };
-    let mut caller = match node.identify(peer, incoming.account, &header).await {
+    let mut caller = match node.identify(peer, remote, incoming.account, &header).await {
         Ok(caller) => caller,
         Err(error) => {
             let failed = ClientResponse::Failed(error.clone());
@@ -143,11 +144,6 @@ pub(super) fn decode(
     Ok((Box::new(header), call, audited))
 }
 
-/// The id of a key is public, so only a node, which has checked the secret, may name one.
-fn may_act_for_keys(peer: &Peer) -> bool {
-    matches!(peer, Peer::Node { .. })
-}
-
 /// Checks the client's feature level if the request is a hello.
 ///
 /// # Errors
@@ -218,22 +214,6 @@ pub(super) async fn reject(stream: &mut Stream, error: Error) -> Result<()> {
 }
 
 impl Node {
-    /// Returns the holder of the key for which a node has sent a request, or else the peer's user.
-    pub(super) async fn identify(
-        &self,
-        peer: &Peer,
-        account: Option<Arc<Account>>,
-        header: &RequestHeader,
-    ) -> Result<Caller> {
-        match header.key.as_deref().filter(|_| may_act_for_keys(peer)) {
-            Some(id) => match BucketGrant::parse(id) {
-                Some(grant) => Box::pin(self.auth.identify_grant(grant)).await,
-                None => Box::pin(self.auth.identify_key_reference(id)).await,
-            },
-            None => self.cluster.identify(peer, account).await,
-        }
-    }
-
     /// Admits a request if the node trusts its view of the users, and the rate limits allow it.
     pub(super) fn admit<'a>(&self, caller: &'a Caller, call: &ClientRequest) -> Result<Bill<'a>> {
         self.cluster.ensure_trusted(caller, call)?;

@@ -2,6 +2,7 @@
 //!
 //! - `client`: accepts all streams, and dispatches the requests of clients.
 //! - `exchange`: what surrounds each of those: the caller, the rate limits and the audit.
+//! - `identify`: the caller, from the connection and the header.
 //! - `mutate_many`: the same for each of the mutations that share a request.
 //! - `admin`: the administrative requests of clients.
 //! - `control`: those about node names, dry runs, drains and the cluster's settings.
@@ -20,6 +21,7 @@ pub(crate) mod client;
 mod control;
 pub(crate) mod doctor;
 pub(crate) mod exchange;
+mod identify;
 mod key_scope;
 mod labels;
 mod locate;

@@ -118,7 +118,8 @@ impl Node {
             let error = Error::usage("only changes of one operation can share a request");
             return Served::rejected(error, Some(sample));
         }
-        let caller: &'a Caller = match self.identify(peer, sender.account.clone(), &header).await {
+        let identifying = self.identify(peer, sender.remote, sender.account.clone(), &header);
+        let caller: &'a Caller = match identifying.await {
             Ok(mut identified) => {
                 identified.cancellation = sender.cancellation.clone();
                 caller.insert(identified)

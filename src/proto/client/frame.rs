@@ -3,15 +3,16 @@
 use super::ClientRequest;
 use crate::delegation::HolderId;
 use bytes::Bytes;
+use dfs_access::Facts;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::{PATH_BYTES_MAX, REQUEST_LIST_BYTES_MAX, SMALL_REQUEST_BYTES_MAX};
-use dfs_core::types::{Extensions, GroupId, ReadLevel};
+use dfs_core::limits::{REQUEST_LIST_BYTES_MAX, SMALL_REQUEST_BYTES_MAX};
+use dfs_core::types::{Extensions, Gid, GroupId, ReadLevel, Uid};
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The size of an encoded header. The longest names the path of a bucket.
-const HEADER_BYTES_MAX: usize = 2 * PATH_BYTES_MAX;
+/// The size of an encoded header. The longest has the facts of an HTTP request.
+const HEADER_BYTES_MAX: usize = 8 << 10;
 
 /// The requests that may exceed `SMALL_REQUEST_BYTES_MAX`. All their lists use [`codec::at_most`].
 const LARGE_REQUESTS: [&str; 6] = [
@@ -35,6 +36,32 @@ pub struct RequestHeader {
     pub holder: Option<HolderId>,
     /// Further options. A node ignores those that it does not know.
     pub extensions: Extensions,
+    pub context: RequestContext,
+}
+
+/// For whom, and through which connection, a request is made. The serving node checks that the sender
+/// may say so.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RequestContext {
+    pub role: RequestedRole,
+    /// Only a node may send them. `None`: those of the request's own connection.
+    pub facts: Option<Facts>,
+}
+
+/// The [role](dfs_access::Role) that a request asks for.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub enum RequestedRole {
+    /// That of the certificate or the access key.
+    #[default]
+    User,
+    /// Without a signature. Only a node may ask for it.
+    Anonymous,
+    /// A run of a bucket's lifecycle rules.
+    Lifecycle,
+    /// For a local process with these ids. Only an administrator may ask for it.
+    SharedMount { uid: Uid, gid: Gid },
 }
 
 impl RequestHeader {
@@ -135,23 +162,32 @@ mod tests {
     #[test]
     fn a_frame_has_the_documented_layout() {
         let request = ClientRequest::Accounts;
-        assert_eq!(request.encode()[1..], [0, 0, 0, 0, 0, 11]);
+        assert_eq!(request.encode()[1..], [0, 0, 0, 0, 0, 0, 0, 11]);
         let header = RequestHeader {
             shard: Some(GroupId(7)),
             level: ReadLevel::Stale,
             key: Some("KEY".into()),
             holder: Some(HolderId([9; 16])),
             extensions: Extensions::default(),
+            context: RequestContext::default(),
         };
         let frame = request.encode_with(&header);
-        let fields: [&[u8]; 7] = [&[1, 7], &[3], &[1, 3], b"KEY", &[1], &[9; 16], &[0, 11]];
+        let fields: [&[u8]; 7] = [
+            &[1, 7],
+            &[3],
+            &[1, 3],
+            b"KEY",
+            &[1],
+            &[9; 16],
+            &[0, 0, 0, 11],
+        ];
         assert_eq!(frame[1..], fields.concat());
         assert_eq!(ClientRequest::decode(&frame), Ok((header, request)));
     }
 
     #[test]
     fn an_unknown_extension_is_accepted() {
-        let frame = [codec::FORMAT, 0, 0, 0, 0, 1, 99, 2, 5, 5, 11];
+        let frame = [codec::FORMAT, 0, 0, 0, 0, 1, 99, 2, 5, 5, 0, 0, 11];
         let (_, request) = ClientRequest::decode(&frame).unwrap();
         assert_eq!(request, ClientRequest::Accounts);
     }
