@@ -2,6 +2,9 @@
 
 use crate::work::Work;
 use dfs_client::Cancellation;
+use dfs_client::access::{Facts, HeaderFact};
+use http::HeaderMap;
+use http::header::{REFERER, USER_AGENT};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -16,6 +19,24 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Returns what a policy can test of any request with these headers.
+    pub fn facts(&self, headers: &HeaderMap) -> Facts {
+        let mut facts = Facts {
+            address: Some(self.remote.ip().to_canonical()),
+            is_plaintext: !self.is_tls,
+            ..Facts::default()
+        };
+        for (fact, name) in [
+            (HeaderFact::Referer, REFERER),
+            (HeaderFact::UserAgent, USER_AGENT),
+        ] {
+            if let Some(value) = headers.get(name) {
+                facts.set_header(fact, &String::from_utf8_lossy(value.as_bytes()));
+            }
+        }
+        facts
+    }
+
     /// Returns the signal that the client or its access key has gone. The calls of
     /// [`Key::client`](crate::Key::client) obey it, so a handler needs it only for its own waits.
     pub fn cancellation(&self) -> &Cancellation {

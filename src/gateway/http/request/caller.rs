@@ -2,10 +2,9 @@
 
 use crate::problem::{Problem, Reply};
 use crate::request::headers;
-use crate::request::policy::Policies;
 use axum::extract::FromRequestParts;
 use dfs_client::types::DfsPath;
-use dfs_client::{Client, Code, Error, LockToken, OpIds, Result};
+use dfs_client::{Client, Code, Error, LockToken, OpIds, RequestContext, Result};
 use dfs_gateway_server::{Gateway, Key, Peer};
 use dfs_json::lock_token;
 use http::request::Parts;
@@ -20,28 +19,19 @@ const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 /// its own, so no link, form or frame of another page can act for a user.
 pub(crate) struct Caller {
     pub(crate) key: Arc<Key>,
-    /// Every route that reads or changes a path must ask them first.
-    pub(crate) policies: Policies,
     client: Client,
 }
 
 impl Caller {
-    pub(crate) fn new(
-        gateway: &Gateway,
-        key: Arc<Key>,
-        peer: &Peer,
-        headers: &HeaderMap,
-    ) -> Caller {
-        let policies = Policies::new(gateway, &key, peer.clone(), headers);
-        let client = key.client(peer);
-        Caller {
-            key,
-            policies,
-            client,
-        }
+    pub(crate) fn new(key: Arc<Key>, peer: &Peer, headers: &HeaderMap) -> Caller {
+        let client = key.client(peer).with_context(RequestContext {
+            facts: Some(peer.facts(headers)),
+            ..RequestContext::default()
+        });
+        Caller { key, client }
     }
 
-    /// Returns the client that acts for the key.
+    /// Returns the client that acts for the key, with the facts of this request.
     pub(crate) fn client(&self) -> &Client {
         &self.client
     }
@@ -85,7 +75,7 @@ impl FromRequestParts<Gateway> for Caller {
             .get::<Peer>()
             .expect("the listener adds it to every request");
         match gateway.authenticate(id, secret).await {
-            Ok(key) => Ok(Caller::new(gateway, key, peer, &parts.headers)),
+            Ok(key) => Ok(Caller::new(key, peer, &parts.headers)),
             Err(error) if error.code == Code::Denied => {
                 gateway.node().audit_rejection(id, peer.remote);
                 Err(Problem::new(StatusCode::UNAUTHORIZED, error))

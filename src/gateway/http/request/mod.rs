@@ -1,7 +1,6 @@
 //! The extractors of the handlers. Each rejects what it cannot parse with a problem document.
 //!
 //! - `caller`: the access key, and the headers of a change
-//! - `policy`: the Deny statements of bucket policies
 //! - `link`: the token of a download link
 //! - `url`: the path in the tree, and the query
 //! - `conditions`: `If-Match` and `If-None-Match`; `range`: `Range`
@@ -13,6 +12,5 @@ pub(crate) mod caller;
 pub(crate) mod conditions;
 pub(crate) mod headers;
 pub(crate) mod link;
-pub(crate) mod policy;
 pub(crate) mod range;
 pub(crate) mod url;

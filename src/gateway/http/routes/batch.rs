@@ -4,12 +4,10 @@ use crate::problem::{Problem, Reply};
 use crate::request::body::{Content, JsonBody};
 use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::NoConditions;
-use crate::request::policy::{self, Need, Reach};
 use crate::request::url::{NoQuery, Params};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
-use dfs_client::{AccountNames, BatchOp, NoProgress, Op, PutOptions, Removal};
-use dfs_gateway_server::policy::Action;
+use dfs_client::{AccountNames, BatchOp, NoProgress, PutOptions};
 use dfs_json::batch::{LocalFiles, Operation};
 use dfs_json::{Applied, ChangedJson};
 use serde::Deserialize;
@@ -52,8 +50,6 @@ pub(super) async fn run_batch(
         caller.client().fs().account_names()
     };
     let ops = validate(operations, &names)?;
-    let needs = ops.iter().flat_map(needs_of).collect();
-    caller.policies.check_each(needs).await?;
     let paths = (ops.iter()).flat_map(|op| op.path().into_iter().chain(op.from()));
     let client = caller.changing(&mut change, paths)?;
     let options = PutOptions {
@@ -75,39 +71,6 @@ pub(super) async fn run_batch(
     let mut text = Vec::with_capacity(bytes);
     serde_json::to_writer(&mut text, &Applied { results }).expect("all keys are strings");
     Ok(([(CONTENT_TYPE, "application/json")], text).into_response())
-}
-
-/// Returns the actions of S3 that an operation amounts to.
-fn needs_of(op: &BatchOp) -> Vec<Need<'_>> {
-    let Some(path) = op.path() else {
-        return Vec::new();
-    };
-    let as_either = |action| vec![(action, Reach::File, path), (action, Reach::Dir, path)];
-    let write = (Action::PutObject, Reach::File, path);
-    let tag = (Action::PutObjectTagging, Reach::File, path);
-    let read = |from| (Action::GetObjectVersion, Reach::File, from);
-    match op {
-        BatchOp::Put { .. } | BatchOp::Append { .. } => match op.from() {
-            Some(from) => vec![read(from), write, tag],
-            None => vec![write],
-        },
-        BatchOp::Restore { .. } => vec![read(path), write],
-        BatchOp::Plain(Op::Rename {
-            from, to, replace, ..
-        }) => policy::of_rename(from, to, *replace),
-        BatchOp::Plain(Op::Remove { what, purge, .. }) => match what {
-            Removal::Tree => vec![(policy::removing(*purge), Reach::Tree, path)],
-            _ => as_either(policy::removing(*purge)),
-        },
-        BatchOp::Plain(Op::Check { .. }) => vec![(Action::GetObject, Reach::File, path)],
-        BatchOp::Plain(Op::Mkdir { .. } | Op::SetAttrs { .. }) => as_either(Action::PutObject),
-        // In a versioned tree it erases delete markers.
-        BatchOp::Plain(Op::Undelete { .. }) => vec![
-            (Action::PutObject, Reach::Tree, path),
-            (Action::DeleteObjectVersion, Reach::File, path),
-        ],
-        BatchOp::Plain(_) => vec![(Action::PutObject, Reach::Tree, path)],
-    }
 }
 
 fn validate(operations: Vec<Operation>, names: &AccountNames) -> Reply<Vec<BatchOp>> {

@@ -80,10 +80,6 @@ pub(super) async fn get_bucket_document(
     _: Params<NoQuery>,
 ) -> Reply {
     let (bucket, document) = locate(&gateway, &names)?;
-    caller
-        .policies
-        .check_bucket(document.read_action(), &bucket)
-        .await?;
     let text = gateway
         .buckets()
         .read(&caller.key, &bucket, document)
@@ -115,10 +111,6 @@ pub(super) async fn put_bucket_document(
     let (bucket, document) = locate(&gateway, &names)?;
     let body = JsonBody::<BucketDocumentJson>::read(content, &caller.key).await?;
     let text = body.value.text.as_deref();
-    caller
-        .policies
-        .check_bucket(document.write_action(text.is_none()), &bucket)
-        .await?;
     gateway
         .buckets()
         .write(&caller.key, &peer, &bucket, document, text)

@@ -5,14 +5,12 @@ use crate::request::body::NoBody;
 use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::{NoConditions, quoted, weak_tags};
 use crate::request::headers;
-use crate::request::policy::{self, Reach};
 use crate::request::url::{Params, TreePath, read_level};
 use axum::Json;
 use axum::response::IntoResponse;
 use dfs_client::limits::PAGE_ENTRIES_MAX;
 use dfs_client::types::{DfsPath, DirTag, Name, Precondition};
 use dfs_client::{Effect, Error, ListOptions, Op, Removal, Result};
-use dfs_gateway_server::policy::Action;
 use dfs_json::values::parse_mode;
 use dfs_json::{ChangedJson, EntryJson, ListingJson, Revision, Trailer, learn_names};
 use http::header::ETAG;
@@ -79,10 +77,6 @@ pub(super) async fn list_dir(
     Params(query): Params<ListQuery>,
     headers: HeaderMap,
 ) -> Reply {
-    caller
-        .policies
-        .check(Action::ListBucket, Reach::Entries, &path)
-        .await?;
     let client = caller.client();
     let options = query.options(&path)?;
     let known = headers::text(&headers, "If-None-Match")?;
@@ -149,10 +143,6 @@ pub(super) async fn make_dir(
     mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
-    caller
-        .policies
-        .check(Action::PutObject, Reach::Dir, &path)
-        .await?;
     let mode = query.mode.as_deref().map_or(Ok(0o755), parse_mode)?;
     let client = caller.changing(&mut change, [&path])?;
     let made = client
@@ -200,11 +190,6 @@ pub(super) async fn delete_dir(
     mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
-    let reach = if recursive { Reach::Tree } else { Reach::Dir };
-    caller
-        .policies
-        .check(policy::removing(purge), reach, &path)
-        .await?;
     let client = caller.changing(&mut change, [&path])?;
     let ids = &change.ids;
     let first_failure = OnceLock::new();

@@ -4,15 +4,13 @@ use crate::problem::Reply;
 use crate::request::body::{Content, JsonBody};
 use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::NoConditions;
-use crate::request::policy::{self, Reach};
 use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::types::{DfsPath, Replacement};
-use dfs_client::{Code, EntryInfo, Error};
+use dfs_client::{Code, Error};
 use dfs_gateway_server::Gateway;
-use dfs_gateway_server::policy::Action;
 use dfs_json::batch::replacement;
 use dfs_json::{ChangedJson, StatJson, learn_names, locks_on};
 use serde::Deserialize;
@@ -38,11 +36,6 @@ pub(super) async fn stat(
     let now = gateway.env().clock.wall();
     let locks = locks_on(client, &mut names, std::slice::from_ref(&path), level, now);
     let (info, locks) = futures::future::join(client.fs().stat(&path, level), locks).await;
-    let (action, reach) = match &info {
-        Ok(EntryInfo::Dir(_)) => (Action::ListBucket, Reach::Entries),
-        _ => (Action::GetObject, Reach::File),
-    };
-    caller.policies.check(action, reach, &path).await?;
     let info = client.fs().with_child_shards(&path, info?, level).await?;
     let lock = match locks {
         // The name of a shard's root is locked in the parent shard, which can fail alone.
@@ -102,10 +95,6 @@ pub(super) async fn rename(
             return Err(Error::usage(why).into());
         }
     };
-    caller
-        .policies
-        .check_each(policy::of_rename(&from, &to, replace))
-        .await?;
     let client = caller.changing(&mut change, [&from, &to])?;
     let renamed = client
         .fs()

@@ -5,7 +5,6 @@ use crate::request::body::{Content, NoBody};
 use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::{Conditions, quoted, strong_tags};
 use crate::request::headers;
-use crate::request::policy::{self, Reach};
 use crate::request::range::{Selection, select};
 use crate::request::url::{ENCODED, Params, TreePath, read_level};
 use axum::Json;
@@ -13,7 +12,6 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use dfs_client::types::{DfsPath, ETag, FileVersion, Kind, ReadLevel};
 use dfs_client::{Error, Input, NoProgress, Object, Op, Overwrite, PutOptions, Reason, Removal};
-use dfs_gateway_server::policy::Action;
 use dfs_json::values::{parse_mode, parse_version};
 use dfs_json::{ChangedJson, PutJson, base_name};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -146,10 +144,6 @@ pub(super) async fn head_file(
 async fn open(caller: &Caller, path: &DfsPath, query: GetQuery) -> Reply<Object> {
     let version = query.version.as_deref().map(parse_version).transpose()?;
     let level = read_level(query.read.as_deref())?;
-    caller
-        .policies
-        .check(policy::reading(version.is_some()), Reach::File, path)
-        .await?;
     open_version(caller, path, version, level).await
 }
 
@@ -247,10 +241,6 @@ pub(super) async fn put_file(
     url: Uri,
     mut content: Content,
 ) -> Reply {
-    caller
-        .policies
-        .check(Action::PutObject, Reach::File, &path)
-        .await?;
     if url.path().ends_with('/') {
         let error = Error::usage("the URL of a file cannot end in `/`").at(&path);
         return Err(error.hint("add the name of the file").into());
@@ -301,10 +291,6 @@ pub(super) async fn delete_file(
     mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
-    caller
-        .policies
-        .check(policy::removing(query.purge), Reach::File, &path)
-        .await?;
     let op = Op::Remove {
         path: path.clone(),
         what: Removal::File,

@@ -2,18 +2,16 @@
 
 use crate::problem::Reply;
 use crate::request::caller::Caller;
-use crate::request::policy::Reach;
 use crate::request::url::{Params, TreePath, read_level};
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
-use dfs_client::types::{DfsPath, Kind, Name, ReadLevel, WallTime};
+use dfs_client::types::{DfsPath, Kind, ReadLevel, WallTime};
 use dfs_client::{
     AccountNames, EntryInfo, Error, Filter, FindPosition, FindRequest, FindStep, Result, SizeTest,
 };
 use dfs_gateway_server::Gateway;
-use dfs_gateway_server::policy::Action;
 use dfs_json::values::{group_id, parse_duration, user_id};
 use dfs_json::{EntryJson, ErrorJson, FindPageJson, learn_names};
 use serde::Deserialize;
@@ -104,10 +102,6 @@ pub(super) async fn find(
     TreePath(path): TreePath,
     Params(query): Params<FindQuery>,
 ) -> Reply {
-    caller
-        .policies
-        .check(Action::ListBucket, Reach::Descendants, &path)
-        .await?;
     let client = caller.client();
     let mut names = client.fs().account_names();
     if query.owner.is_some() || query.group.is_some() {
@@ -149,14 +143,6 @@ async fn read_page(caller: &Caller, request: &FindRequest, level: ReadLevel) -> 
     while page.next.is_none()
         && let Some(step) = search.try_next().await?
     {
-        if let Some(path) = path_of(&step, &request.dir)
-            && let Some(bucket) = caller.policies.hides(&request.dir, &path).await?
-        {
-            page.errors
-                .push(caller.policies.deny(Action::ListBucket, &bucket));
-            page.next = position_after(&bucket, &request.dir);
-            break;
-        }
         let items = page.entries.len() + page.errors.len();
         let is_full = items >= request.limit as usize || path_bytes >= PAGE_BYTES_MAX;
         match step {
@@ -180,34 +166,4 @@ async fn read_page(caller: &Caller, request: &FindRequest, level: ReadLevel) -> 
     }
     page.scanned = search.scanned();
     Ok(page)
-}
-
-/// Returns the path that a step reveals.
-fn path_of(step: &FindStep, top: &DfsPath) -> Option<DfsPath> {
-    match step {
-        FindStep::Match(path, _) => Some(path.clone()),
-        FindStep::Failed(error) => DfsPath::parse(error.path.as_ref()?).ok(),
-        FindStep::Progress(position) => {
-            let deeper = |path: DfsPath, name| path.join(name).unwrap_or(path);
-            Some(position.0.iter().fold(top.clone(), deeper))
-        }
-    }
-}
-
-/// Returns the first position after everything below a directory, if there is one.
-fn position_after(dir: &DfsPath, top: &DfsPath) -> Option<FindPosition> {
-    let mut position = FindPosition::of(dir, top);
-    while let Some(name) = position.0.pop() {
-        // Append the lowest character. If the name is too long for that, raise the last possible one.
-        let text = format!("{}\0", name.as_str());
-        let next = text.char_indices().rev().find_map(|(at, last)| {
-            let raised = (last..=char::MAX).skip(1).find(|it| *it != '/')?;
-            Name::parse(&format!("{}{raised}", &text[..at])).ok()
-        });
-        if let Some(next) = next {
-            position.0.push(next);
-            return Some(position);
-        }
-    }
-    None
 }

@@ -4,14 +4,10 @@ use crate::problem::{Problem, Reply};
 use crate::request::body::NoBody;
 use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::{NoConditions, quoted};
-use crate::request::policy::Reach;
 use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
 use axum::Json;
-use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::{Error, Reason};
-use dfs_gateway_server::Gateway;
-use dfs_gateway_server::policy::Action;
 use dfs_json::values::parse_version;
 use dfs_json::{ChangedJson, PutJson, TrashJson, VersionsJson};
 use http::StatusCode;
@@ -32,10 +28,6 @@ pub(super) async fn list_versions(
     TreePath(path): TreePath,
     Params(query): Params<ReadQuery>,
 ) -> Reply {
-    caller
-        .policies
-        .check(Action::GetObjectVersion, Reach::File, &path)
-        .await?;
     let client = caller.client();
     let level = read_level(query.read.as_deref())?;
     let versions = client.fs().versions(&path, level).await?;
@@ -76,14 +68,6 @@ pub(super) async fn restore(
     mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
-    caller
-        .policies
-        .check(Action::GetObjectVersion, Reach::File, &path)
-        .await?;
-    caller
-        .policies
-        .check(Action::PutObject, Reach::File, &path)
-        .await?;
     let version = parse_version(&query.version)?;
     let client = caller.changing(&mut change, [&path])?;
     let file = client.files().restore(&path, version, &change.ids).await?;
@@ -101,10 +85,6 @@ pub(super) async fn list_trash(
     TreePath(path): TreePath,
     Params(query): Params<ReadQuery>,
 ) -> Reply {
-    caller
-        .policies
-        .check(Action::ListBucketVersions, Reach::Entries, &path)
-        .await?;
     let level = read_level(query.read.as_deref())?;
     let deleted = caller.client().fs().deleted(&path, level).await?;
     Ok(Json(TrashJson::new(&path, &deleted)).into_response())
@@ -121,29 +101,12 @@ pub(super) async fn list_trash(
 )]
 pub(super) async fn undelete(
     caller: Caller,
-    State(gateway): State<Gateway>,
     TreePath(path): TreePath,
     _: Params<NoQuery>,
     _: NoConditions,
     mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
-    caller
-        .policies
-        .check(Action::PutObject, Reach::Tree, &path)
-        .await?;
-    // The directory may be outside the key's prefix.
-    if let Some(dir) = path.parent()
-        && !matches!(
-            gateway.node_client().versioning().state(&dir).await,
-            Ok(None)
-        )
-    {
-        caller
-            .policies
-            .check(Action::DeleteObjectVersion, Reach::File, &path)
-            .await?;
-    }
     let client = caller.changing(&mut change, [&path])?;
     let back = client.fs().undelete(&path, &change.ids).await;
     let back = back.map_err(undelete_problem)?;

@@ -7,14 +7,12 @@ use crate::request::body::NoBody;
 use crate::request::caller::Caller;
 use crate::request::conditions::{Conditions, NoConditions};
 use crate::request::link::{SignedLink, Token};
-use crate::request::policy::Reach;
 use crate::request::url::{ENCODED, Params, TreePath, encoded_path};
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use dfs_client::types::{DfsPath, ETag, ReadLevel, WallTime};
 use dfs_client::{Code, Error};
-use dfs_gateway_server::policy::Action;
 use dfs_gateway_server::{Gateway, Key, Peer};
 use dfs_json::values::{parse_duration, parse_version};
 use dfs_json::{LinkJson, Time};
@@ -68,10 +66,6 @@ pub(super) async fn create_link(
             .hint("choose another")
             .into());
     }
-    caller
-        .policies
-        .check(Action::GetObjectVersion, Reach::File, &path)
-        .await?;
     let object = files::open_version(&caller, &path, version, ReadLevel::Linearizable).await?;
     let now = gateway.env().clock.wall();
     let end = WallTime(now.0.saturating_add(ttl.as_millis() as i64));
@@ -129,12 +123,7 @@ pub(super) async fn download(
             .audit_rejection(token.access_key(), peer.remote);
         return Err(invalid_link());
     };
-    let caller = Caller::new(&gateway, key, &peer, &headers);
-    // The holder of the key can sign a link to any version.
-    caller
-        .policies
-        .check(Action::GetObjectVersion, Reach::File, &path)
-        .await?;
+    let caller = Caller::new(key, &peer, &headers);
     let version = Some(etag.version);
     let level = ReadLevel::Linearizable;
     let object = files::open_version(&caller, &path, version, level).await?;

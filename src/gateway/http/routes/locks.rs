@@ -5,14 +5,12 @@ use crate::request::body::NoBody;
 use crate::request::caller::{Caller, lock_tokens};
 use crate::request::conditions::NoConditions;
 use crate::request::headers;
-use crate::request::policy::Reach;
 use crate::request::url::{Params, TreePath};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use dfs_client::types::DfsPath;
 use dfs_client::{Code, Error, HeldLock, LockOptions, LockToken, Result};
-use dfs_gateway_server::policy::Action;
 use dfs_gateway_server::{Gateway, Peer};
 use dfs_json::values::parse_duration;
 use dfs_json::{LockJson, Unlocked, lock_token};
@@ -52,14 +50,6 @@ pub(super) async fn lock(
     headers: HeaderMap,
     _: (NoConditions, NoBody),
 ) -> Reply {
-    caller
-        .policies
-        .check(Action::PutObject, Reach::File, &path)
-        .await?;
-    caller
-        .policies
-        .check(Action::PutObject, Reach::Dir, &path)
-        .await?;
     // A token is a secret, so no stored reply has it.
     headers::reject(&headers, &["Idempotency-Key"])?;
     let ttl = ttl(query.ttl.as_deref())?;

@@ -4,19 +4,13 @@ use crate::problem::Reply;
 use crate::request::body::{Content, JsonBody, NoBody};
 use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::{Conditions, NoConditions};
-use crate::request::policy::Reach;
 use crate::request::url::{NoQuery, Params, TreePath};
 use axum::Json;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use dfs_client::types::{DfsPath, ReadLevel, RetentionMode, VersionId};
 use dfs_client::{ChangeReport, Error, Result, RetentionEnd};
-use dfs_gateway_server::Gateway;
-use dfs_gateway_server::policy::Action;
 use dfs_json::values::parse_version;
-use dfs_json::{
-    ChangedJson, RetentionChange, Time, VersionLockJson, VersioningChange, VersioningJson,
-};
+use dfs_json::{ChangedJson, RetentionChange, VersionLockJson, VersioningChange, VersioningJson};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -30,12 +24,6 @@ pub(super) async fn get_versioning(
     TreePath(path): TreePath,
     _: Params<NoQuery>,
 ) -> Reply {
-    for action in [
-        Action::GetBucketVersioning,
-        Action::GetBucketObjectLockConfiguration,
-    ] {
-        caller.policies.check(action, Reach::Bucket, &path).await?;
-    }
     let state = caller.client().versioning().state(&path).await?;
     Ok(Json(VersioningJson::new(state)).into_response())
 }
@@ -60,14 +48,8 @@ pub(super) async fn set_versioning(
     let wanted = JsonBody::<VersioningChange>::read(content, &caller.key)
         .await?
         .value;
-    caller
-        .policies
-        .check(Action::PutBucketVersioning, Reach::Buckets, &path)
-        .await?;
     let mut present = None;
     if wanted.object_lock {
-        let action = Action::PutBucketObjectLockConfiguration;
-        caller.policies.check(action, Reach::Buckets, &path).await?;
         present = caller.client().versioning().state(&path).await?;
     }
     let Some(state) = wanted.apply_to(present)? else {
@@ -112,11 +94,6 @@ pub(super) async fn erase_version(
     _: NoBody,
 ) -> Reply {
     let bypass = query.bypass_governance;
-    caller
-        .policies
-        .check(Action::DeleteObjectVersion, Reach::File, &path)
-        .await?;
-    check_bypass(&caller, bypass, &path).await?;
     let version = parse_version(&query.version)?;
     let precondition = conditions.for_removal(&path)?;
     let client = caller.changing(&mut change, [&path])?;
@@ -147,9 +124,6 @@ pub(super) async fn get_retention(
     TreePath(path): TreePath,
     Params(query): Params<VersionQuery>,
 ) -> Reply {
-    for action in [Action::GetObjectRetention, Action::GetObjectLegalHold] {
-        caller.policies.check(action, Reach::File, &path).await?;
-    }
     let version = version_id(query.version)?;
     let versioning = caller.client().versioning();
     let file = versioning
@@ -180,7 +154,6 @@ pub(super) struct RetentionQuery {
 )]
 pub(super) async fn set_retention(
     caller: Caller,
-    State(gateway): State<Gateway>,
     TreePath(path): TreePath,
     Params(query): Params<RetentionQuery>,
     _: NoConditions,
@@ -191,16 +164,6 @@ pub(super) async fn set_retention(
         .await?
         .value
         .parse()?;
-    let new = end.starting(mode, gateway.env().clock.wall().into());
-    let until = Time::exact(new.map_err(|error| error.at(&path))?.until.wall_time());
-    let headers = vec![
-        ("x-amz-object-lock-mode", mode.name().to_uppercase()),
-        ("x-amz-object-lock-retain-until-date", until.to_string()),
-    ];
-    caller
-        .policies
-        .check_lock(Action::PutObjectRetention, &path, headers)
-        .await?;
     change_retention(&caller, &path, query, change, Some((mode, end))).await
 }
 
@@ -217,10 +180,6 @@ pub(super) async fn remove_retention(
     change: ChangeHeaders,
     _: (NoConditions, NoBody),
 ) -> Reply {
-    caller
-        .policies
-        .check(Action::PutObjectRetention, Reach::File, &path)
-        .await?;
     change_retention(&caller, &path, query, change, None).await
 }
 
@@ -266,7 +225,6 @@ async fn change_retention(
     wanted: Option<(RetentionMode, RetentionEnd)>,
 ) -> Reply {
     let bypass = query.bypass_governance;
-    check_bypass(caller, bypass, path).await?;
     let version = version_id(query.version)?;
     let client = caller.changing(&mut change, [path])?;
     let report = client
@@ -283,12 +241,6 @@ async fn change_legal_hold(
     mut change: ChangeHeaders,
     is_held: bool,
 ) -> Reply {
-    let status = if is_held { "ON" } else { "OFF" };
-    let headers = vec![("x-amz-object-lock-legal-hold", status.to_owned())];
-    caller
-        .policies
-        .check_lock(Action::PutObjectLegalHold, path, headers)
-        .await?;
     let version = version_id(query.version)?;
     let client = caller.changing(&mut change, [path])?;
     let report = client
@@ -296,14 +248,6 @@ async fn change_legal_hold(
         .set_legal_hold(path, version, is_held, &change.ids)
         .await?;
     Ok(changed(path, &report))
-}
-
-async fn check_bypass(caller: &Caller, bypass: bool, path: &DfsPath) -> Result<()> {
-    if bypass {
-        let action = Action::BypassGovernanceRetention;
-        caller.policies.check(action, Reach::File, path).await?;
-    }
-    Ok(())
 }
 
 fn version_id(text: Option<String>) -> Result<Option<VersionId>> {

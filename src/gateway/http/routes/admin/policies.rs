@@ -4,12 +4,10 @@ use crate::problem::Reply;
 use crate::request::body::{Content, JsonBody};
 use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::NoConditions;
-use crate::request::policy::Reach;
 use crate::request::url::{DryRunQuery, NoQuery, Params, TreePath};
 use axum::Json;
 use axum::response::IntoResponse;
 use dfs_client::types::ReadLevel;
-use dfs_gateway_server::policy::Action;
 use dfs_json::admin::DryRunJson;
 use dfs_json::admin::policy::{PolicyJson, describe_change, effective_settings};
 use dfs_json::admin::policy_change::PolicyChange;
@@ -25,12 +23,6 @@ pub(super) async fn get_policy(
     TreePath(path): TreePath,
     _: Params<NoQuery>,
 ) -> Reply {
-    for action in [
-        Action::GetBucketVersioning,
-        Action::GetBucketObjectLockConfiguration,
-    ] {
-        caller.policies.check(action, Reach::Bucket, &path).await?;
-    }
     let fs = caller.client().fs();
     let policies = fs.policies(&path, ReadLevel::Linearizable).await?;
     let settings = effective_settings(&policies);
@@ -65,11 +57,7 @@ pub(super) async fn change_policy(
     let own = policies.last().filter(|(dir, _)| *dir == path);
     let own = own.map(|(_, own)| *own).unwrap_or_default();
     let (set, reset) = body.value.resolve(own)?;
-    let (action, keeps_less) = describe_change(&policies, &path, set, reset);
-    caller
-        .policies
-        .check_directory_policy(&path, keeps_less)
-        .await?;
+    let (action, _) = describe_change(&policies, &path, set, reset);
     if query.dry_run {
         return Ok(Json(DryRunJson::new(&action, None)).into_response());
     }

@@ -7,7 +7,6 @@ use crate::request::conditions::NoChangeHeaders;
 use crate::request::url::{DryRunQuery, Named, NoQuery, Params};
 use axum::Json;
 use axum::response::IntoResponse;
-use dfs_client::types::DfsPath;
 use dfs_client::{Setting, admin};
 use dfs_json::admin::{DryRunJson, SettingRow, SettingsJson};
 use http::StatusCode;
@@ -83,14 +82,10 @@ pub(super) async fn unset_setting(
 async fn change(caller: &Caller, setting: Setting, value: Option<u64>, dry_run: bool) -> Reply {
     let client = caller.client();
     let (info, policy) = client.check_setting(setting, value).await?;
-    let (action, keeps_less) = SettingRow::new(setting, &info, &policy).describe_change(value);
+    let (action, _) = SettingRow::new(setting, &info, &policy).describe_change(value);
     if setting.is_policy() {
         // Any user may read the policy of `/`, so the node has not checked the caller yet.
         client.admin().call(admin::Settings).await?;
-        caller
-            .policies
-            .check_directory_policy(&DfsPath::root(), keeps_less)
-            .await?;
     }
     if dry_run {
         return Ok(Json(DryRunJson::new(&action, None)).into_response());
