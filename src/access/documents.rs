@@ -20,6 +20,11 @@ pub struct Documents {
 }
 
 impl Documents {
+    /// Returns whether they include a policy or an S3 ACL.
+    pub fn decide_access(&self) -> bool {
+        self.get(DocumentKind::Policy).is_some() || self.get(DocumentKind::Acl).is_some()
+    }
+
     /// Returns `None` if there are none.
     pub fn new(by_kind: BTreeMap<DocumentKind, Document>) -> Option<Documents> {
         let digest = codec::with_encoded(&by_kind, blake3::hash).into();

@@ -4,7 +4,8 @@ use crate::bucket::Bucket;
 use crate::permissions::Permissions;
 use crate::policy::Values;
 use crate::settings::{Ceilings, DirSettings};
-use dfs_core::types::{FileInfo, PolicyAction, Uid};
+use dfs_core::types::{Extension, FileInfo, PolicyAction, Uid};
+use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// What the directories from `/` down to an entry's parent contribute to a decision. It does not depend
@@ -69,6 +70,13 @@ impl<'a> Target<'a> {
             subject,
             details: Details::default(),
         }
+    }
+
+    /// Returns whether a bucket's policy or S3 ACL may overrule its mode and ACL.
+    pub fn is_under_policy(&self) -> bool {
+        self.buckets()
+            .iter()
+            .any(|it| it.documents().decide_access())
     }
 
     /// Returns the buckets that the target is in or is, from the top down.
@@ -145,4 +153,13 @@ pub struct Details<'a> {
     pub is_implied: bool,
     /// The entry is in a snapshot, where documents only deny: a grant in it could never be revoked.
     pub is_in_snapshot: bool,
+}
+
+/// The extension field of an entry for which [`Target::is_under_policy`] holds, so that only its shard
+/// can tell who may access it. Replies have it; it is never stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnderPolicy;
+
+impl Extension for UnderPolicy {
+    const TAG: u16 = 75;
 }
