@@ -64,7 +64,7 @@ actions! {
     SetTimes: "set-times", [PutObject], [Write];
     /// Set the mode, the group or an ACL.
     SetPermissions: "set-permissions", [PutObjectAcl], [Share];
-    /// Give an object or a bucket a public S3 ACL.
+    /// Give an object or a bucket a public S3 ACL, or a bucket a public policy.
     Publish: "publish", [PutObjectAcl], [Share];
     SetRetention: "set-retention", [PutObjectRetention], [Retain];
     SetLegalHold: "set-legal-hold", [PutObjectLegalHold], [Retain];

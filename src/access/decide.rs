@@ -92,11 +92,15 @@ impl Decision<'_> {
             .principal
             .acting_user()
             .is_some_and(|(user, _)| user.admin);
+        let blocks = |bucket: &Bucket| match self.target.details.policy_action {
+            Some(PolicyAction::PutBucketPolicy) => bucket.block().block_public_policy,
+            _ => bucket.block().block_public_acls,
+        };
         let (rule, why) = match self.action {
             Action::Publish if self.target.ceilings().forbids_public_access => {
                 (Rule::Ceiling, AccessReason::PublicAccessForbidden)
             }
-            Action::Publish if self.buckets.iter().any(|it| it.block().block_public_acls) => {
+            Action::Publish if self.buckets.iter().any(blocks) => {
                 (Rule::PublicAccessBlock, AccessReason::PublicAccessBlocked)
             }
             // Administrators need snapshots for backups.

@@ -1,9 +1,12 @@
 //! Pure: the documents of an S3 bucket and the ACL of an object, as shards store them.
 
+use crate::lifecycle::Lifecycle;
+use crate::policy::Policy;
 use crate::principal::User;
+use crate::tags;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, Extension, Uid};
+use dfs_core::types::{DfsPath, Extension, PolicyAction, Uid};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -54,6 +57,91 @@ pub enum DocumentKind {
     Tags,
     /// The default encryption; its text is `AES256`.
     Encryption,
+}
+
+impl DocumentKind {
+    /// Returns its name in URLs and messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Policy => "policy",
+            Self::PublicAccessBlock => "public-access-block",
+            Self::Acl => "acl",
+            Self::Lifecycle => "lifecycle",
+            Self::Cors => "cors",
+            Self::Tags => "tags",
+            Self::Encryption => "encryption",
+        }
+    }
+
+    /// Returns the action that reads it.
+    pub fn read_action(self) -> PolicyAction {
+        match self {
+            Self::Policy => PolicyAction::GetBucketPolicy,
+            Self::PublicAccessBlock => PolicyAction::GetBucketPublicAccessBlock,
+            Self::Acl => PolicyAction::GetBucketAcl,
+            Self::Lifecycle => PolicyAction::GetLifecycleConfiguration,
+            Self::Cors => PolicyAction::GetBucketCORS,
+            Self::Tags => PolicyAction::GetBucketTagging,
+            Self::Encryption => PolicyAction::GetEncryptionConfiguration,
+        }
+    }
+
+    /// Returns the action that sets or removes it.
+    pub fn write_action(self, is_removal: bool) -> PolicyAction {
+        match self {
+            Self::Policy if is_removal => PolicyAction::DeleteBucketPolicy,
+            Self::Policy => PolicyAction::PutBucketPolicy,
+            Self::PublicAccessBlock => PolicyAction::PutBucketPublicAccessBlock,
+            Self::Acl => PolicyAction::PutBucketAcl,
+            Self::Lifecycle => PolicyAction::PutLifecycleConfiguration,
+            Self::Cors => PolicyAction::PutBucketCORS,
+            Self::Tags => PolicyAction::PutBucketTagging,
+            Self::Encryption => PolicyAction::PutEncryptionConfiguration,
+        }
+    }
+
+    /// Returns the length of the longest text.
+    pub fn bytes_max(self) -> usize {
+        match self {
+            // Fifty tags of the greatest length in ASCII.
+            Self::Tags => 24 << 10,
+            Self::PublicAccessBlock => 1 << 10,
+            // That of a policy in AWS.
+            _ => 20 << 10,
+        }
+    }
+
+    /// Checks a text for this bucket. Only gateways parse CORS rules. The error is `usage`.
+    pub fn validate(self, bucket: &DfsPath, text: &str) -> Result<()> {
+        let bytes_max = self.bytes_max();
+        if text.len() > bytes_max {
+            let error = Error::usage(format!("the document has more than {bytes_max} bytes"));
+            return Err(error.hint("shorten it"));
+        }
+        match self {
+            Self::Policy => parse_policy(bucket, text).map(drop),
+            Self::PublicAccessBlock => PublicAccessBlock::parse(text).map(drop),
+            Self::Acl if CannedAcl::named(text).is_some() => Ok(()),
+            Self::Acl => Err(Error::usage("there is no public ACL of this name")),
+            Self::Lifecycle => Lifecycle::parse(text).map(drop),
+            Self::Cors => Ok(()),
+            Self::Tags => tags::parse(text).map(drop),
+            Self::Encryption if text == "AES256" => Ok(()),
+            Self::Encryption => Err(Error::usage("the only encryption is AES256")),
+        }
+    }
+
+    /// Returns whether a text opens this bucket to everyone.
+    pub fn is_public(self, bucket: &DfsPath, text: &str) -> bool {
+        match self {
+            Self::Policy => parse_policy(bucket, text).is_ok_and(|policy| policy.is_public()),
+            other => other == Self::Acl,
+        }
+    }
+}
+
+fn parse_policy(bucket: &DfsPath, text: &str) -> Result<Policy> {
+    Policy::parse(text, bucket.as_str().rsplit('/').next().unwrap_or_default())
 }
 
 /// One document. It grants and expires only while the bucket has this `path` and `owner`, because a new

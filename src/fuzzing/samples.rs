@@ -211,6 +211,11 @@ fn namespace_ops() -> Vec<Op> {
             attrs,
             posix: None,
         },
+        Op::SetDocument {
+            path: path("/d"),
+            kind: dfs_access::DocumentKind::Acl,
+            text: Some("public-read".into()),
+        },
         Op::SetQuota {
             path: path("/d"),
             change: QuotaChange {

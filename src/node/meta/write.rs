@@ -1,6 +1,7 @@
 //! Handler for client requests that change the namespace. Runs on the leader of the shard that owns
 //! the path.
 
+mod buckets;
 mod division;
 mod embedded;
 mod storage_policy;
@@ -65,6 +66,7 @@ impl Meta {
         self.cluster.ensure_quorum(shard)?;
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
+        buckets::admit_bucket_changes(caller, &mutation.ops)?;
         validate_mutation(&mutation)?;
         self.admit_object_lock(caller, &mutation.ops)?;
         if mutation.ops.iter().any(changes_storage) {

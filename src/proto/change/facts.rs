@@ -242,7 +242,9 @@ impl Op {
                 of_settings(path, Audit::Always)
             }
             Op::SetPolicy { path, .. } => of_settings(path, Audit::IfDenied),
-            Op::SetQuota { path, .. } => of_settings(path, Audit::Always),
+            Op::SetDocument { path, .. } | Op::SetQuota { path, .. } => {
+                of_settings(path, Audit::Always)
+            }
             Op::Undelete { path } => at(path, R::Restored, Space::NotNeeded, Audit::IfDenied),
             Op::Check {
                 path, precondition, ..
@@ -315,6 +317,7 @@ impl Op {
             | Op::Rename { .. }
             | Op::SetAttrs { .. }
             | Op::SetPolicy { .. }
+            | Op::SetDocument { .. }
             | Op::SetQuota { .. }
             | Op::Link { .. }
             | Op::Undelete { .. }

@@ -13,6 +13,7 @@ use crate::change::multipart::PartDigests;
 use crate::change::object::ObjectOp;
 use crate::change::snapshot::SnapshotOp;
 use crate::change::version::NewLock;
+use dfs_access::DocumentKind;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
 use dfs_core::types::{
@@ -147,6 +148,13 @@ pub enum Op {
         from: DfsPath,
         to: DfsPath,
         posix: Option<Box<PosixOptions>>,
+    },
+    /// Sets or, with `None`, removes a document of the bucket at `path`. A node accepts it only from a
+    /// gateway, which knows what a bucket is, or from an administrator.
+    SetDocument {
+        path: DfsPath,
+        kind: DocumentKind,
+        text: Option<String>,
     },
 }
 

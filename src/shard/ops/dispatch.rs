@@ -86,6 +86,9 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             ..
         } => attrs::set_attrs(batch, caller, path, *precondition, attrs),
         Op::SetPolicy { path, set, reset } => attrs::set_policy(batch, caller, path, set, *reset),
+        Op::SetDocument { path, kind, text } => {
+            objects::set_document(batch, caller, path, *kind, text.as_deref())
+        }
         Op::SetQuota { path, change } => attrs::set_quota(batch, caller, path, *change),
         Op::Undelete { path } => remove::undelete(batch, caller, path),
         Op::Check {

@@ -256,6 +256,9 @@ fn change(op: &Op) -> Action {
         Op::SetPolicy { set, reset, .. } if facts.is_audited => policy_change(set, *reset),
         Op::SetPolicy { .. } => named("policy set"),
         Op::SetQuota { change, .. } => quota_change(json!({}), change),
+        Op::SetDocument { kind, text, .. } => {
+            Action::act(kind.write_action(text.is_none()).name(), json!(null))
+        }
         Op::Link { .. } => named("link"),
         Op::Undelete { .. } => named("undelete"),
         Op::Lease(op) => match **op {

@@ -224,6 +224,7 @@ impl Cutter<'_> {
             | Op::Rename { .. }
             | Op::SetAttrs { .. }
             | Op::SetPolicy { .. }
+            | Op::SetDocument { .. }
             | Op::SetQuota { .. }
             | Op::Link { .. }
             | Op::Undelete { .. }

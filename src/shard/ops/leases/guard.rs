@@ -132,9 +132,10 @@ fn check(
             }
             Ok(())
         }
-        Op::SetAttrs { path, .. } | Op::SetPolicy { path, .. } | Op::SetQuota { path, .. } => {
-            check_attrs(batch, caller, path)
-        }
+        Op::SetAttrs { path, .. }
+        | Op::SetPolicy { path, .. }
+        | Op::SetDocument { path, .. }
+        | Op::SetQuota { path, .. } => check_attrs(batch, caller, path),
         Op::Object(op) => match op.step {
             ObjectStep::Reserve { .. } | ObjectStep::Put(_) => {
                 check_object(batch, caller, &op.path)

@@ -2,16 +2,19 @@
 //!
 //! - `change`: puts and deletes objects, and deletes buckets.
 //! - `paths`: resolves keys, creates implicit directories and replaces hidden ones.
+//! - `documents`: the documents of a bucket.
 //! - `markers`: the keys that end in `/`.
 //! - `versions`: erases, expires and locks single versions.
 //! - `prune`: drops the implicit directories that hold nothing.
 
 mod change;
+mod documents;
 mod markers;
 mod paths;
 mod prune;
 mod versions;
 
 pub(crate) use change::apply;
+pub(crate) use documents::set_document;
 pub(crate) use paths::{clear_hidden, is_versioned, target};
 pub(crate) use prune::prune_dirs;

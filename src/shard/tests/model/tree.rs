@@ -191,6 +191,7 @@ impl Model {
             } => writable(self.place(path)?.node(), *precondition),
             Op::Stage { .. } | Op::Abort(_) => Ok(()),
             Op::Skip
+            | Op::SetDocument { .. }
             | Op::Object(_)
             | Op::Snapshot(_)
             | Op::Multipart(_)
