@@ -220,7 +220,11 @@ impl Decision<'_> {
             Action::Lookup | Action::ListNames | Action::List => true,
             // A listing would show that the key is missing.
             Action::Read => matches!(self.target.subject, Subject::Name),
-            Action::Create | Action::Write | Action::Delete => {
+            Action::Create
+            | Action::Write
+            | Action::SetXattrs
+            | Action::SetTimes
+            | Action::Delete => {
                 acl == CannedAcl::PublicReadWrite && bucket.depth < self.target.ancestors.count
             }
             _ => false,

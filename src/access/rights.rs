@@ -51,6 +51,10 @@ impl Rights<'_> {
             A::Read | A::ReadVersion | A::ReadTags => self.read(),
             A::Create => self.write_parent(),
             A::Write => self.on_entry(WRITE, Reason::NoWritePermission),
+            A::Delete if self.target.details.changes_dir => {
+                self.unlink()?;
+                self.on_entry(WRITE, Reason::NoWritePermission)
+            }
             A::Delete => self.unlink(),
             A::Erase => self.erase(),
             A::SetTags | A::SetXattrs => self.set_xattrs(),
@@ -99,6 +103,8 @@ impl Rights<'_> {
     /// As in xattr(7). The mode of a link or a device says nothing about who may use its space.
     fn set_xattrs(self) -> Check {
         let needs_owner = match self.target.subject {
+            // Otherwise a grant to create an entry would include its tags.
+            Subject::Name | Subject::DirName => return self.write_parent(),
             Subject::Dir(dir, _) => dir.mode & STICKY != 0,
             other => other.file().is_some_and(|file| file.kind() != Kind::File),
         };

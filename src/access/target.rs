@@ -149,6 +149,8 @@ pub struct Details<'a> {
     pub is_recursive: bool,
     /// The owner needs no permission bit, as with an open file in NFS.
     pub owner_overrides: bool,
+    /// A `Delete` also changes the directory itself, which must then be writable.
+    pub changes_dir: bool,
     /// The action is implied by another, such as a rename, so no kernel has checked it.
     pub is_implied: bool,
     /// The entry is in a snapshot, where documents only deny: a grant in it could never be revoked.
@@ -162,4 +164,13 @@ pub struct UnderPolicy;
 
 impl Extension for UnderPolicy {
     const TAG: u16 = 75;
+}
+
+impl<'a> From<Values<'a>> for Details<'a> {
+    fn from(values: Values<'a>) -> Details<'a> {
+        Details {
+            values,
+            ..Details::default()
+        }
+    }
 }

@@ -1,10 +1,10 @@
-//! Pure: the permission checks of changes, with the verdicts of Linux. The rules for attributes are
-//! in `state::attrs`; `docs/design/security/permissions.md` lists them all.
+//! Pure: the actions that changes need, which [`dfs_access::decide`] allows or denies. Those for
+//! attributes are in `state::attrs`; `docs/design/security/permissions.md` lists them all.
 //!
 //! 1. A check only rejects. What an accepted operation does must not depend on
 //!    [`Caller::checked`], because a prepared operation is run again without checks.
-//! 2. No rejection tells what is in a directory that the caller may not search, nor the ETag of a
-//!    file that the caller may not see.
+//! 2. No result tells of a name that the caller may not look up, nor the ETag of a file that the
+//!    caller may not see.
 //! 3. The owner and mode of a child shard's root are stored in that shard. So the checks here pass a
 //!    junction, and the leader has the frozen child run [`reattachment`].
 
@@ -13,31 +13,85 @@ use crate::schema::cross_shard::Reattachment;
 use crate::schema::records::{DirRecord, Entry};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::permission::{Permissions, READ, STICKY, WRITE};
+use crate::state::permission::{self, authorize};
 use crate::state::precondition;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
 use crate::versioning::tree;
+use dfs_access::policy::Values;
+use dfs_access::{Action, Details, Rule, Subject, Target, User};
 use dfs_core::error::{Reason, Result, VersioningReason};
 use dfs_core::limits::DEPTH_MAX;
-use dfs_core::types::{Attrs, DfsPath, ETag, FileInfo, Inode, Precondition, RecursiveStats};
+use dfs_core::types::{
+    DfsPath, ETag, FileInfo, Kind, Precondition, RecursiveStats, Timestamp, Uid,
+};
 use dfs_proto::{Effect, EntryRef, OpOutput};
+
+pub(crate) use crate::state::permission::require;
 
 /// Deletions of one name by other users that an undelete skips. Each costs a seek.
 const SKIPPED_DELETIONS_MAX: usize = 256;
 
 // --- paths ---
 
-/// Like [`resolve::locate`], for a caller who may search all ancestors.
+/// What an operation will do at a path whose ancestors may be missing.
+#[derive(Clone, Copy)]
+pub(crate) struct Goal<'a> {
+    pub action: Action,
+    pub path: &'a DfsPath,
+    /// `Subject::Name` or `Subject::DirName`.
+    pub name: Subject<'a>,
+}
+
+impl<'a> Goal<'a> {
+    /// Returns the goal of taking an action on a name.
+    pub fn new(action: Action, path: &'a DfsPath, name: Subject<'a>) -> Goal<'a> {
+        Goal { action, path, name }
+    }
+
+    /// Returns the goal of looking a path up.
+    pub fn lookup(path: &'a DfsPath) -> Goal<'a> {
+        Goal::new(Action::Lookup, path, Subject::Name)
+    }
+
+    /// Decides it at the first name of its path that is missing. Returns the rule that allows it.
+    pub fn require(
+        self,
+        batch: &WriteBatch<'_>,
+        caller: &Caller<'_>,
+        missing: &EntryLocation,
+    ) -> StepResult<Option<Rule>> {
+        let mut target = Target::new(self.path.as_str(), missing.ancestors(), self.name);
+        if self.action != Action::Delete {
+            target.details.values = Values::CHECKED_ELSEWHERE;
+        }
+        let verdict = permission::verdict_on(batch, caller, self.action, target)?;
+        permission::enforce(caller, verdict)
+    }
+}
+
+/// Returns the subject for the name of an entry of this kind.
+pub(crate) fn name_of(kind: Kind) -> Subject<'static> {
+    if kind == Kind::Dir {
+        Subject::DirName
+    } else {
+        Subject::Name
+    }
+}
+
+/// Like [`resolve::locate`], for a caller who may look the name up.
 pub(crate) fn locate(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     path: &DfsPath,
 ) -> StepResult<Option<EntryLocation>> {
     let located = resolve::locate(batch, path);
-    let location = located.map_err(|error| unless_hidden(batch, caller, path, error))?;
-    location.iter().try_for_each(|at| search(caller, at))?;
+    let location =
+        located.map_err(|error| unless_denied(batch, caller, Goal::lookup(path), error))?;
+    location
+        .iter()
+        .try_for_each(|at| look_up(batch, caller, at))?;
     Ok(location)
 }
 
@@ -52,7 +106,7 @@ pub(crate) fn target(
     Ok(location)
 }
 
-/// Like [`resolve::target_entry`], for a caller who may search all ancestors. Unlike an open
+/// Like [`resolve::target_entry`], for a caller who may look the name up. Unlike an open
 /// directory, an inode number is no capability: it can be guessed. Rejects a name that is too deep
 /// for a path.
 pub(crate) fn target_entry(
@@ -61,18 +115,18 @@ pub(crate) fn target_entry(
     entry: &EntryRef,
 ) -> StepResult<EntryLocation> {
     let location = resolve::target_entry(batch, entry)?;
-    search(caller, &location)?;
+    look_up(batch, caller, &location)?;
     if location.depth() > DEPTH_MAX {
         return reject(Reason::TooDeep);
     }
     Ok(location)
 }
 
-/// Returns the error of a walk along `path`, or the denial that the caller meets before it.
-pub(crate) fn unless_hidden(
+/// Returns the error of a walk along the path of a goal, or else the denial of that goal.
+pub(crate) fn unless_denied(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    path: &DfsPath,
+    goal: Goal<'_>,
     error: OpError,
 ) -> OpError {
     let OpError::Rejected(rejection) = &error else {
@@ -83,44 +137,64 @@ pub(crate) fn unless_hidden(
     else {
         return error;
     };
-    match path.ancestor(depth.into()) {
-        Some(last) if caller.checked => locate(batch, caller, &last).err().unwrap_or(error),
+    let last = goal.path.ancestor(depth.into()).filter(|_| caller.checked);
+    match last.map(|last| resolve::locate(batch, &last)) {
+        Some(Ok(Some(missing))) => goal.require(batch, caller, &missing).err().unwrap_or(error),
+        Some(Err(other)) => other,
         _ => error,
     }
 }
 
-/// Rejects unless the caller may search all directories from `/` down to a name.
-pub(crate) fn search(caller: &Caller<'_>, location: &EntryLocation) -> StepResult<()> {
-    let restricted = location.restricted_dirs().iter();
-    for (depth, dir) in restricted.filter(|_| caller.checked) {
-        caller.user.search(dir, *depth)?;
-    }
-    Ok(())
+/// Rejects unless the caller may learn whether a name exists.
+pub(crate) fn look_up(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+) -> StepResult<()> {
+    let details = Details::default();
+    require(
+        batch,
+        caller,
+        Action::Lookup,
+        location,
+        Subject::Name,
+        details,
+    )
 }
 
-/// Rejects unless the caller may search all directories above the shard's root.
-pub(crate) fn search_above(batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<()> {
-    if caller.checked {
-        crate::state::permission::search_above(caller.user, batch.parent_link()?.as_ref())?;
-    }
-    Ok(())
+/// Like [`look_up`], for the shard's root.
+pub(crate) fn look_up_root(batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<()> {
+    let details = Details::default();
+    require(
+        batch,
+        caller,
+        Action::Lookup,
+        None,
+        Subject::DirName,
+        details,
+    )
 }
 
 // --- files and names ---
 
-/// Rejects unless the caller has the `wanted` rights on an entry: [`READ`], [`WRITE`] or both.
-pub(crate) fn require(caller: &Caller<'_>, attrs: &Attrs, wanted: u16) -> StepResult<()> {
-    let has = |right: u16| caller.user.may(attrs, wanted & right);
-    ensure(caller, has(READ), Reason::NoReadPermission)?;
-    ensure(caller, has(WRITE), Reason::NoWritePermission)
-}
-
-/// Rejects unless the caller may add a name at a location, or remove one.
-pub(crate) fn write_parent(caller: &Caller<'_>, location: &EntryLocation) -> StepResult<()> {
-    search(caller, location)?;
+/// Rejects unless the caller may give a name to an existing entry of this kind. A directory brings
+/// all keys below it along.
+pub(crate) fn create(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    kind: Kind,
+) -> StepResult<()> {
     tree::ensure_writable(caller, location)?;
-    let may_write = caller.user.may(location.parent_permissions(), WRITE);
-    ensure(caller, may_write, Reason::NoParentWritePermission)
+    let subject = name_of(kind);
+    require(
+        batch,
+        caller,
+        Action::Create,
+        location,
+        subject,
+        recursive(),
+    )
 }
 
 /// Rejects unless the caller may take its name from an entry: remove, replace or rename it.
@@ -130,77 +204,84 @@ pub(crate) fn unlink(
     location: &EntryLocation,
     entry: &Entry,
 ) -> StepResult<()> {
-    write_parent(caller, location)?;
-    let dir = location.parent_permissions();
-    let may = dir.mode & STICKY == 0 || owns_either(batch, caller, dir, entry)?;
-    ensure(caller, may, Reason::StickyDir)
-}
-
-/// Like [`unlink`], for a directory that must also be writable. It has no location if it is the
-/// shard's root.
-pub(crate) fn unlink_dir(
-    batch: &mut WriteBatch<'_>,
-    caller: &Caller<'_>,
-    location: Option<&EntryLocation>,
-    inode: Inode,
-) -> StepResult<()> {
-    let parent = &match location {
-        Some(location) => location.parent_permissions().clone(),
-        None => {
-            let link = batch.parent_link()?;
-            let step = link.as_ref().and_then(|link| link.dirs.last());
-            Permissions::from(&step.ok_or(Reason::IsRoot)?.within)
-        }
-    };
-    let user = caller.user;
-    let attrs = &batch.dir(inode)?.attrs;
-    ensure(
+    tree::ensure_writable(caller, location)?;
+    let location = Some(location);
+    authorize(
+        batch,
         caller,
-        user.may(parent, WRITE),
-        Reason::NoParentWritePermission,
-    )?;
-    let may = parent.mode & STICKY == 0 || user.owns(parent) || user.owns(attrs);
-    ensure(caller, may, Reason::StickyDir)?;
-    require(caller, attrs, WRITE)
+        Action::Delete,
+        location,
+        entry,
+        Details::default(),
+    )
 }
 
 /// Rejects unless the caller may become the owner of a file's old versions, by replacing it with
 /// another kind. The mode of the current version guards them, and the caller would choose the next.
-pub(crate) fn take_over(caller: &Caller<'_>, entry: &Entry) -> StepResult<()> {
+pub(crate) fn take_over(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+) -> StepResult<()> {
     match entry {
         Entry::File {
-            old_versions: 1..,
-            file,
-            ..
-        } if !caller.user.owns(&file.attrs) => require(caller, &file.attrs, READ),
+            old_versions: 1.., ..
+        } => authorize(
+            batch,
+            caller,
+            Action::Read,
+            Some(location),
+            entry,
+            as_if_open(),
+        ),
         _ => Ok(()),
     }
 }
 
-/// Rejects unless the caller may give an entry another parent. A directory must be writable, as its
-/// `..` is in a local file system.
-pub(crate) fn reparent(
+/// Like [`unlink`], for a rename. A directory that gets another parent must be writable, as its `..`
+/// is in a local file system.
+pub(crate) fn move_away(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
+    location: &EntryLocation,
     entry: &Entry,
+    changes_parent: bool,
 ) -> StepResult<()> {
-    match entry {
-        Entry::Dir { inode, .. } => require(caller, &batch.dir(*inode)?.attrs, WRITE),
-        Entry::File { .. } | Entry::Junction { .. } => Ok(()),
-    }
+    tree::ensure_writable(caller, location)?;
+    let details = Details {
+        changes_dir: changes_parent && entry.kind() == Kind::Dir,
+        // A bucket takes its own policy along.
+        is_recursive: !location.ancestors().buckets.is_empty(),
+        ..Details::default()
+    };
+    authorize(
+        batch,
+        caller,
+        Action::Delete,
+        Some(location),
+        entry,
+        details,
+    )
 }
 
 /// Rejects unless the caller may remove everything below a directory in one step.
 pub(crate) fn remove_tree(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
+    location: &EntryLocation,
     entry: &Entry,
+    is_purge: bool,
 ) -> StepResult<()> {
     let Entry::Dir { inode, .. } = entry else {
         return Ok(());
     };
-    let may = owns_tree(caller.user, batch.dir(*inode)?);
-    ensure(caller, may, Reason::NotOwnerOfTree)
+    let dir = batch.dir(*inode)?.clone();
+    let own = dir.inherited();
+    let path = location.absolute_path();
+    let subject = Subject::Dir(&own.permissions, &own.settings);
+    let target = Target::new(&path, location.ancestors(), subject);
+    remove_below(batch, caller, target, &dir, is_purge)
 }
 
 /// Rejects unless the caller may bypass the trash. The owner of the directory may, who could as well
@@ -216,8 +297,15 @@ pub(crate) fn purge(
         let may = tree::may_erase_all(batch, caller, location, entry)?;
         return ensure(caller, may, VersioningReason::OnlyOwnerErases.into());
     }
-    let may = owns_either(batch, caller, location.parent_permissions(), entry)?;
-    ensure(caller, may, Reason::OnlyOwnerPurges)
+    let location = Some(location);
+    authorize(
+        batch,
+        caller,
+        Action::Erase,
+        location,
+        entry,
+        Details::default(),
+    )
 }
 
 /// Rejects unless the caller may erase one version in a versioned tree.
@@ -237,13 +325,13 @@ pub(crate) fn deletion_to_restore(
     caller: &Caller<'_>,
     location: &EntryLocation,
 ) -> StepResult<StoredDeletion> {
-    let user = caller.user;
+    let user = caller.actor();
     let newest = trash::newest(batch, location, None)?;
     let mut found = newest.ok_or(Reason::NothingToUndelete)?;
     for _ in 0..SKIPPED_DELETIONS_MAX {
         let may = user.admin
             || found.row.user == Some(user.uid)
-            || permissions(batch, &found.row.entry)?.is_some_and(|entry| user.owns(entry));
+            || owner_of(batch, &found.row.entry)? == Some(user.uid);
         if may {
             return Ok(found);
         }
@@ -258,21 +346,26 @@ pub(crate) fn deletion_to_restore(
 /// Like [`precondition::check`]. A caller who may not see a file's ETag neither gets it in a
 /// rejection nor can test a guess. An S3 ETag is a hash of the content, and needs read permission.
 pub(crate) fn precondition(
+    batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
+    location: &EntryLocation,
     wanted: Precondition,
     entry: Option<&Entry>,
 ) -> StepResult<()> {
-    if let Some(file) = entry.and_then(Entry::file) {
-        let is_visible = caller.user.may_see_etag(&file.attrs);
+    if let Some(entry @ Entry::File { file, .. }) = entry {
         match wanted {
             Precondition::Any | Precondition::Supersede | Precondition::Exists => {}
             Precondition::Is(id) if id == file.attrs.id => {}
-            Precondition::Absent => ensure(caller, is_visible, Reason::NameTaken)?,
+            Precondition::Absent => {
+                let is_visible = sees_etag(batch, caller, location, entry)?;
+                ensure(caller, is_visible, Reason::NameTaken)?;
+            }
             Precondition::Is(_) | Precondition::Matches(_) => {
-                ensure(caller, is_visible, Reason::NoReadPermission)?;
+                ensure_etag_visible(batch, caller, location, entry)?;
             }
             Precondition::MatchesS3(_) | Precondition::DiffersFromS3(_) => {
-                require(caller, &file.attrs, READ)?;
+                let details = Details::default();
+                authorize(batch, caller, Action::Read, Some(location), entry, details)?;
             }
         }
     }
@@ -280,44 +373,70 @@ pub(crate) fn precondition(
 }
 
 /// Rejects unless the caller may learn the ETag of an entry.
-pub(crate) fn ensure_etag_visible(caller: &Caller<'_>, entry: &Entry) -> StepResult<()> {
-    let is_visible = |file: &FileInfo| caller.user.may_see_etag(&file.attrs);
-    ensure(
-        caller,
-        entry.file().is_none_or(is_visible),
-        Reason::NoReadPermission,
-    )
+pub(crate) fn ensure_etag_visible(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+) -> StepResult<()> {
+    let is_visible = sees_etag(batch, caller, location, entry)?;
+    ensure(caller, is_visible, Reason::NoReadPermission)
+}
+
+fn sees_etag(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+) -> Result<bool> {
+    let Some(file) = entry.file().filter(|_| caller.checked).map(Subject::File) else {
+        return Ok(true);
+    };
+    for action in [Action::Read, Action::Write, Action::ReadTags] {
+        if permission::verdict(batch, caller, action, location, file, as_if_open())?.is_allowed() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Like [`precondition()`], for an operation that needs an entry. Returns that entry.
 pub(crate) fn existing(
+    batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
+    location: &EntryLocation,
     wanted: Precondition,
     found: Option<StoredEntry>,
 ) -> StepResult<StoredEntry> {
     precondition::validate_for_existing(wanted)?;
-    precondition(caller, wanted, found.as_ref().map(|found| &found.entry))?;
+    let entry = found.as_ref().map(|found| &found.entry);
+    precondition(batch, caller, location, wanted, entry)?;
     Ok(found.ok_or(Reason::NoSuchEntry)?)
 }
 
-/// Like [`Entry::output`], with only the id of a file whose ETag the caller may not see.
-pub(crate) fn output(caller: &Caller<'_>, entry: &Entry, effect: Effect) -> OpOutput {
-    match entry.file() {
-        Some(file) if caller.checked && !caller.user.may_see_etag(&file.attrs) => {
-            let etag = ETag {
-                id: entry.id(),
-                ..ETag::default()
-            };
-            OpOutput { etag, effect }
-        }
-        _ => entry.output(effect),
+/// Like [`Entry::output`], with only the id of a file whose ETag the caller may not see. The entry's
+/// extended attributes must still be stored.
+pub(crate) fn output(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+    effect: Effect,
+) -> StepResult<OpOutput> {
+    if sees_etag(batch, caller, location, entry)? {
+        return Ok(entry.output(effect));
     }
+    let etag = ETag {
+        id: entry.id(),
+        ..ETag::default()
+    };
+    Ok(OpOutput { etag, effect })
 }
 
 // --- the roots of child shards ---
 
-/// Runs those checks of [`unlink`], [`purge`], [`reparent`] and [`remove_tree`] that need the
-/// attributes of this shard's root, for a change that [`Reattachment::unlinks_root`]. The shard
+/// Runs those checks of [`unlink`], [`purge`], [`move_away`] and [`remove_tree`] that need the
+/// record of this shard's root, for a change that [`Reattachment::unlinks_root`]. The shard
 /// must be frozen for it, so that the verdict holds until the commit.
 pub(crate) fn reattachment(
     batch: &mut WriteBatch<'_>,
@@ -325,56 +444,100 @@ pub(crate) fn reattachment(
     change: &Reattachment,
     is_purge: bool,
 ) -> StepResult<()> {
-    let Some(from) = &change.from else {
+    let Some(mut from) = change.from.clone() else {
         return Ok(());
     };
-    let root = batch.dir(batch.header().root)?;
-    // The directory's own shard checks its name.
-    let parent = from.dirs.last().filter(|_| from.range_step().is_none());
-    let parent = parent.map(|step| &step.within.permissions);
-    if let Some(parent) = parent.filter(|dir| !user.owns(*dir) && !user.owns(&root.attrs)) {
-        if parent.mode & STICKY != 0 {
-            return reject(Reason::StickyDir);
-        } else if is_purge {
-            return reject(Reason::OnlyOwnerPurges);
+    let caller = &Caller::new(user, Timestamp::default()).checked();
+    from.take_range_step();
+    // The modes in one's own tree do not matter, and the operation has checked those above it.
+    for dir in from.dirs.iter_mut().map(|it| &mut it.within.permissions) {
+        if dir.uid == user.uid {
+            dir.mode |= 0o700;
         }
     }
-    match &change.to {
-        None if !change.require_empty && !owns_tree(user, root) => reject(Reason::NotOwnerOfTree),
-        Some(_) if change.changes_parent_dir() && !user.may(&root.attrs, WRITE) => {
-            reject(Reason::NoWritePermission)
+    let root = batch.dir(batch.header().root)?.clone();
+    let own = root.inherited();
+    let path = from.prefix();
+    let ancestors = permission::ancestors_of_root(Some(&from));
+    let subject = Subject::Dir(&own.permissions, &own.settings);
+    let mut target = Target::new(&path, &ancestors, subject);
+    target.details.changes_dir = change.to.is_some() && change.changes_parent_dir();
+    let is_tree = change.to.is_none() && !change.require_empty;
+    for &action in removal(is_purge) {
+        match permission::verdict_on(batch, caller, action, target)?.denial {
+            None => {}
+            // The root is somewhere below the directory that the operation removes.
+            Some(Reason::NoSearchPermission { .. } | Reason::NoParentWritePermission)
+                if is_tree =>
+            {
+                return reject(Reason::NotOwnerOfTree);
+            }
+            Some(denial) => return reject(denial),
         }
-        _ => Ok(()),
     }
+    if is_tree {
+        remove_below(batch, caller, target, &root, is_purge)?;
+    }
+    Ok(())
 }
 
-/// Returns whether a directory is empty, or the user owns it and all directories below it in its
-/// shard. Their modes do not matter, because their owner could change each and then empty it.
-fn owns_tree(user: &Principal, dir: &DirRecord) -> bool {
-    let own_sum = RecursiveStats::owner_hash(user.uid).wrapping_mul(dir.stats.dirs);
-    let owns_all = user.owns(&dir.attrs) && dir.stats.owner_sum == own_sum;
-    let is_empty = dir.shown_stats().entries == 0 && dir.version_stats().markers == 0;
-    user.admin || is_empty || owns_all
-}
-
-/// Returns whether the caller owns an entry or its directory; true for a junction (rule 3).
-fn owns_either(
-    batch: &mut WriteBatch<'_>,
+/// Rejects unless a directory is empty, or the caller owns its tree and may remove any key in it.
+fn remove_below(
+    batch: &WriteBatch<'_>,
     caller: &Caller<'_>,
-    dir: &Permissions,
-    entry: &Entry,
-) -> Result<bool> {
-    let user = caller.user;
-    Ok(user.owns(dir) || permissions(batch, entry)?.is_none_or(|entry| user.owns(entry)))
+    mut target: Target<'_>,
+    dir: &DirRecord,
+    is_purge: bool,
+) -> StepResult<()> {
+    if dir.shown_stats().entries == 0 && dir.version_stats().markers == 0 {
+        return Ok(());
+    }
+    target.details = recursive();
+    let mut may = owns_tree(caller.actor(), dir);
+    for &action in removal(is_purge) {
+        may = may && permission::verdict_on(batch, caller, action, target)?.is_allowed();
+    }
+    ensure(caller, may, Reason::NotOwnerOfTree)
+}
+
+fn removal(is_purge: bool) -> &'static [Action] {
+    if is_purge {
+        &[Action::Delete, Action::Erase]
+    } else {
+        &[Action::Delete]
+    }
+}
+
+/// Returns whether the user owns a directory and all directories below it in its shard. Their modes
+/// do not matter, because their owner could change each and then empty it.
+fn owns_tree(user: &User, dir: &DirRecord) -> bool {
+    let own_sum = RecursiveStats::owner_hash(user.uid).wrapping_mul(dir.stats.dirs);
+    user.admin || dir.attrs.uid == user.uid && dir.stats.owner_sum == own_sum
 }
 
 /// Returns `None` for a junction.
-fn permissions(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<Option<Permissions>> {
+fn owner_of(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<Option<Uid>> {
     Ok(match entry {
-        Entry::File { file, .. } => Some((&file.attrs).into()),
-        Entry::Dir { inode, .. } => Some((&batch.dir(*inode)?.attrs).into()),
+        Entry::File { file, .. } => Some(file.attrs.uid),
+        Entry::Dir { inode, .. } => Some(batch.dir(*inode)?.attrs.uid),
         Entry::Junction { .. } => None,
     })
+}
+
+/// Returns the details of a use of a file that commits no version. The owner needs no permission bit,
+/// as with a descriptor from before a `chmod`.
+pub(crate) fn as_if_open() -> Details<'static> {
+    Details {
+        owner_overrides: true,
+        ..Values::CHECKED_ELSEWHERE.into()
+    }
+}
+
+fn recursive() -> Details<'static> {
+    Details {
+        is_recursive: true,
+        ..Details::default()
+    }
 }
 
 fn ensure(caller: &Caller<'_>, is_allowed: bool, denial: Reason) -> StepResult<()> {

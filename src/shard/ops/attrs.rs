@@ -10,9 +10,9 @@ use crate::state::permission;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, changelog, entries, junctions, versions};
+use crate::state::{attrs, changelog, entries, junctions, precondition, versions};
 use crate::versioning::tree;
-use dfs_access::{Action, Details};
+use dfs_access::{Action, Details, Subject};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Policy, Precondition, QuotaChange};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
@@ -29,14 +29,26 @@ pub(crate) fn set_attrs(
     location
         .iter()
         .try_for_each(|location| tree::ensure_writable(caller, location))?;
+    let mut output = found.entry.output(Effect::Unchanged);
     let is_changed = match (&found.entry, &location) {
         (Entry::File { file, .. }, Some(location)) => {
-            attrs::authorize(caller, &file.attrs, file.kind(), changes)?;
+            let subject = Subject::File(file);
+            attrs::authorize(batch, caller, Some(location), subject, &file.attrs, changes)?;
+            output = access::output(batch, caller, location, &found.entry, Effect::Unchanged)?;
             change_file(batch, caller, location, &found, changes)?
         }
         (dir, _) => {
             let mut record = batch.dir(dir.inode())?.clone();
-            attrs::authorize(caller, &record.attrs, Kind::Dir, changes)?;
+            let own = record.inherited();
+            let subject = Subject::Dir(&own.permissions, &own.settings);
+            attrs::authorize(
+                batch,
+                caller,
+                location.as_ref(),
+                subject,
+                &record.attrs,
+                changes,
+            )?;
             attrs::apply(batch, caller, &mut record.attrs, Kind::Dir, changes)?;
             if changes.mtime.is_some() {
                 record.edit_division(|it| it.mtime_set = caller.wall);
@@ -44,7 +56,8 @@ pub(crate) fn set_attrs(
             change_dir(batch, caller, location, dir.inode(), record)?
         }
     };
-    Ok(access::output(caller, &found.entry, effect(is_changed)))
+    output.effect = effect(is_changed);
+    Ok(output)
 }
 
 /// Applies `Op::SetPolicy`.
@@ -180,18 +193,19 @@ pub(crate) fn find_subject(
     path: &DfsPath,
     precondition: Precondition,
 ) -> StepResult<(Option<EntryLocation>, StoredEntry)> {
-    let (location, found) = if resolve::is_own_root(batch, path)? {
-        access::search_above(batch, caller)?;
-        (None, Some(StoredEntry::of(resolve::root_entry(batch)?)))
-    } else {
-        let location = access::locate(batch, caller, path)?.ok_or(Reason::WrongShard)?;
-        let found = resolve::find(batch, location.parent, &location.name)?;
-        (Some(location), found)
-    };
-    let found = access::existing(caller, precondition, found)?;
+    if resolve::is_own_root(batch, path)? {
+        access::look_up_root(batch, caller)?;
+        let root = resolve::root_entry(batch)?;
+        precondition::validate_for_existing(precondition)?;
+        precondition::check(precondition, Some(&root))?;
+        return Ok((None, StoredEntry::of(root)));
+    }
+    let location = access::locate(batch, caller, path)?.ok_or(Reason::WrongShard)?;
+    let found = resolve::find(batch, location.parent, &location.name)?;
+    let found = access::existing(batch, caller, &location, precondition, found)?;
     match found.entry {
         Entry::Junction { .. } => reject(Reason::WrongShard),
-        _ => Ok((location, found)),
+        _ => Ok((Some(location), found)),
     }
 }
 

@@ -1,10 +1,12 @@
 //! Pure: checks a precondition without changing anything (`Op::Check`).
 
 use crate::ops::access;
+use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
+use crate::state::{precondition, resolve};
+use dfs_access::{Action, Details, Subject};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, ETag, Precondition};
 use dfs_proto::{Effect, OpOutput};
@@ -19,14 +21,29 @@ pub(crate) fn check(
     if precondition == Precondition::Supersede {
         return reject(Reason::Invalid(Invalid::Precondition));
     }
-    let entry = match access::locate(batch, caller, path)? {
-        Some(at) => resolve::find(batch, at.parent, &at.name)?.map(|found| found.entry),
-        None if resolve::is_own_root(batch, path)? => Some(resolve::root_entry(batch)?),
-        None => return reject(Reason::WrongShard),
+    let Some(location) = &access::locate(batch, caller, path)? else {
+        if !resolve::is_own_root(batch, path)? {
+            return reject(Reason::WrongShard);
+        }
+        access::look_up_root(batch, caller)?;
+        let root = resolve::root_entry(batch)?;
+        precondition::check(precondition, Some(&root))?;
+        return Ok(root.output(Effect::Unchanged));
     };
-    access::precondition(caller, precondition, entry.as_ref())?;
+    let entry = resolve::find(batch, location.parent, &location.name)?.map(|found| found.entry);
+    if let Some(file) = entry.as_ref().and_then(Entry::file).map(Subject::File) {
+        access::require(
+            batch,
+            caller,
+            Action::Lookup,
+            location,
+            file,
+            Details::default(),
+        )?;
+    }
+    access::precondition(batch, caller, location, precondition, entry.as_ref())?;
     match entry {
-        Some(entry) => Ok(access::output(caller, &entry, Effect::Unchanged)),
+        Some(entry) => access::output(batch, caller, location, &entry, Effect::Unchanged),
         None if precondition == Precondition::Any => reject(Reason::NoSuchEntry),
         None => Ok(OpOutput {
             etag: ETag::default(),

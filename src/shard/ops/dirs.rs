@@ -1,15 +1,17 @@
 //! Pure: creates directories (`Op::Mkdir`).
 
-use crate::ops::access;
+use crate::ops::access::{self, Goal};
 use crate::ops::attrs::change_dir;
+use crate::ops::writable::{self, Grant};
 use crate::schema::records::{DirRecord, Entry, LoggedChange};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_no_intent;
-use crate::state::permission::{SET_GID, WRITE};
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, changelog, entries};
+use crate::state::{attrs, changelog, entries, permission, tags};
+use crate::versioning::tree;
+use dfs_access::{Action, Details, Rule, SET_GID, STICKY, Subject};
 use dfs_core::error::Reason;
 use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Precondition};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
@@ -23,7 +25,7 @@ pub(crate) fn mkdir(
     changes: &AttrChanges,
 ) -> StepResult<OpOutput> {
     if parents && resolve::is_own_root(batch, path)? {
-        access::search_above(batch, caller)?;
+        access::look_up_root(batch, caller)?;
         keep(batch, caller, None, batch.header().root)?;
         return Ok(resolve::root_entry(batch)?.output(Effect::Unchanged));
     }
@@ -31,15 +33,18 @@ pub(crate) fn mkdir(
         return reject(Reason::DirExists);
     };
     let location = if parents {
+        let goal = Goal::new(Action::Create, path, Subject::DirName);
         let walked = resolve::walk_to_parent(batch, path, |batch, missing, _| {
             let attrs = AttrChanges::default();
-            create(batch, caller, missing, &attrs, DirOrigin::Plain).map(|dir| dir.inode())
+            let rule = goal.require(batch, caller, missing)?;
+            create(batch, caller, missing, &attrs, DirOrigin::Plain, rule).map(|dir| dir.inode())
         });
-        let dir = walked.map_err(|error| access::unless_hidden(batch, caller, path, error))?;
+        let dir = walked
+            .map_err(|error| access::unless_denied(batch, caller, Goal::lookup(path), error))?;
         batch.ensure_owns(dir.inode, &name)?;
         ensure_no_intent(batch, dir.inode, &name)?;
         let location = EntryLocation::new(dir, name);
-        access::search(caller, &location)?;
+        access::look_up(batch, caller, &location)?;
         location
     } else {
         access::target(batch, caller, path)?
@@ -54,8 +59,15 @@ pub(crate) fn mkdir(
         }
         return Ok(dir.output(Effect::Unchanged));
     }
-    access::precondition(caller, Precondition::Absent, found.as_ref())?;
-    let dir = create(batch, caller, &location, changes, DirOrigin::Plain)?;
+    access::precondition(
+        batch,
+        caller,
+        &location,
+        Precondition::Absent,
+        found.as_ref(),
+    )?;
+    let rule = authorize(batch, caller, &location, tags::after(changes, None))?;
+    let dir = create(batch, caller, &location, changes, DirOrigin::Plain, rule)?;
     Ok(dir.output(Effect::Changed))
 }
 
@@ -67,27 +79,55 @@ fn keep(
     location: Option<EntryLocation>,
     inode: Inode,
 ) -> StepResult<()> {
-    let dir = batch.dir(inode)?;
-    if dir.origin == DirOrigin::Implicit && caller.user.may(&dir.attrs, WRITE) {
-        let record = DirRecord {
-            origin: DirOrigin::Plain,
-            ..dir.clone()
-        };
+    if batch.dir(inode)?.origin != DirOrigin::Implicit {
+        return Ok(());
+    }
+    let mut record = batch.dir(inode)?.clone();
+    let own = record.inherited();
+    let dir = Subject::Dir(&own.permissions, &own.settings);
+    let details = Details::default();
+    if permission::verdict(batch, caller, Action::Write, &location, dir, details)?.is_allowed() {
+        record.origin = DirOrigin::Plain;
         change_dir(batch, caller, location, inode, record)?;
     }
     Ok(())
 }
 
-/// Creates a directory under a free name.
+/// Rejects unless the caller may create a directory with these tags. Returns the rule that allows it.
+pub(crate) fn authorize(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    tags: Option<&[u8]>,
+) -> StepResult<Option<Rule>> {
+    tree::ensure_writable(caller, location)?;
+    let details = tags::requested(tags).into();
+    let verdict = permission::verdict(
+        batch,
+        caller,
+        Action::Create,
+        location,
+        Subject::DirName,
+        details,
+    )?;
+    let rule = permission::enforce(caller, verdict)?;
+    if tags.is_some() {
+        tags::authorize(batch, caller, Some(location), Subject::DirName, details)?;
+    }
+    Ok(rule)
+}
+
+/// Creates a directory under a free name, which `rule` allows.
 pub(crate) fn create(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: &EntryLocation,
     changes: &AttrChanges,
     origin: DirOrigin,
+    rule: Option<Rule>,
 ) -> StepResult<Entry> {
     resolve::check_name(&location.name)?;
-    access::write_parent(caller, location)?;
+    tree::ensure_writable(caller, location)?;
     let inode = batch.next_inode()?;
     let mut record = DirRecord {
         parent: location.parent,
@@ -96,6 +136,19 @@ pub(crate) fn create(
         ..entries::new_dir(caller, inode)
     };
     let is_shared = attrs::inherit_group(location, &mut record.attrs);
+    let parent = location.parent_permissions();
+    let grant = Grant::of(rule, caller, location);
+    // The first writer of a prefix must get no rights over the keys that others put there.
+    let is_prefix =
+        origin == DirOrigin::Implicit || origin == DirOrigin::Marker && parent.mode & STICKY == 0;
+    if let Some(owner) = is_prefix.then_some(parent.uid).or(grant.map(|it| it.owner)) {
+        writable::give_to(owner, location, &mut record.attrs);
+        writable::charge_caller(caller, &mut record.attrs);
+    }
+    let limited =
+        (grant.is_some() && origin == DirOrigin::Plain).then(|| Grant::limit(location, changes));
+    let changes = limited.as_ref().unwrap_or(changes);
+    attrs::authorize_owner(batch, caller, location, &record.attrs, changes)?;
     attrs::apply(batch, caller, &mut record.attrs, Kind::Dir, changes)?;
     if is_shared {
         record.attrs.mode |= SET_GID;

@@ -4,9 +4,10 @@ use crate::links;
 use crate::ops::{access, rename};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::permission::{READ, WRITE};
+use crate::state::permission;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
+use dfs_access::{Action, Details, Subject};
 use dfs_core::error::Reason;
 use dfs_core::limits::LINKS_MAX;
 use dfs_core::types::{DfsPath, FileInfo, Kind, Precondition, SET_ID_BITS, VersionHistory};
@@ -27,11 +28,11 @@ pub(crate) fn link(
     let target = free_name(batch, caller, to).map_err(OpError::at_target)?;
     let is_versioned =
         source.versioned_tree().is_some() || file.attrs.extensions.contains::<VersionHistory>();
-    if is_versioned || file.links() >= LINKS_MAX || !may_link(caller, file) {
+    if is_versioned || file.links() >= LINKS_MAX || !may_link(batch, caller, &source, file)? {
         return reject(Reason::CannotLink);
     }
     links::add_name(batch, caller, &source, &found.entry, target.name)?;
-    Ok(access::output(caller, &found.entry, Effect::Changed))
+    access::output(batch, caller, &source, &found.entry, Effect::Changed)
 }
 
 /// Returns the location of a name that the caller may create.
@@ -43,15 +44,27 @@ fn free_name(
     let location = access::target(batch, caller, path)?;
     let taken = resolve::find(batch, location.parent, &location.name)?;
     let taken = taken.as_ref().map(|found| &found.entry);
-    access::precondition(caller, Precondition::Absent, taken)?;
-    access::write_parent(caller, &location)?;
+    access::precondition(batch, caller, &location, Precondition::Absent, taken)?;
+    access::create(batch, caller, &location, Kind::File)?;
     Ok(location)
 }
 
 /// The rule of Linux's `protected_hardlinks`. Any user could otherwise block a file, with a lock on
 /// its new name.
-fn may_link(caller: &Caller<'_>, file: &FileInfo) -> bool {
-    let is_plain = file.kind() == Kind::File && file.attrs.mode & SET_ID_BITS == 0;
-    let user = caller.user;
-    !caller.checked || user.owns(&file.attrs) || is_plain && user.may(&file.attrs, READ | WRITE)
+fn may_link(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    file: &FileInfo,
+) -> StepResult<bool> {
+    if !caller.checked || caller.counts_as_owner(&file.attrs) {
+        return Ok(true);
+    }
+    let mut may = file.kind() == Kind::File && file.attrs.mode & SET_ID_BITS == 0;
+    let subject = Subject::File(file);
+    let details = Details::default();
+    for action in [Action::Read, Action::Write] {
+        may &= permission::verdict(batch, caller, action, location, subject, details)?.is_allowed();
+    }
+    Ok(may)
 }

@@ -2,6 +2,7 @@
 //! `dispatch` maps each [`Op`](dfs_proto::Op) to a function in one of the other files.
 //!
 //! - `access`: the permission checks that the others call.
+//! - `writable`: those for a new version, and who owns what is created under a grant.
 //! - `dirs`: creates directories.
 //! - `write`: creates files and their versions.
 //! - `rewrite`: replaces the chunks of a file, and keeps everything else.
@@ -39,4 +40,5 @@ pub(crate) mod rewrite;
 pub(crate) mod run;
 pub(crate) mod snapshots;
 pub(crate) mod uploads;
+mod writable;
 pub(crate) mod write;

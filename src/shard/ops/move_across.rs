@@ -61,16 +61,16 @@ pub(super) fn run_half(
                 };
             // If an earlier operation of the request has removed its other names, no retry would help.
             if copied == LINKED && !found.entry.is_linked() {
-                access::search(caller, &location)?;
+                access::look_up(batch, caller, &location)?;
                 return reject(VersioningReason::MustCopy);
             }
             if fingerprint(batch, &location, &found)? != copied {
                 return reject(OUTDATED);
             }
             if !half.is_target {
-                // Check search permission first, because the target's rejection would reveal that
+                // Check the lookup first, because the target's rejection would reveal that
                 // the source exists.
-                access::search(caller, &location)?;
+                access::look_up(batch, caller, &location)?;
             }
         }
         match half.rejection {
@@ -145,7 +145,7 @@ fn apply_half(
         }
     }
     let renamed = outgoing.filter(|_| !half.is_target).unwrap_or(subject);
-    let output = access::output(caller, renamed, Effect::Changed);
+    let output = access::output(batch, caller, &location, renamed, Effect::Changed)?;
     let moved = Moved {
         kind: subject.kind(),
         other_kind: outgoing.filter(|_| is_exchange).map(Entry::kind),
@@ -189,8 +189,11 @@ fn validate_end(
         return Ok((location, present));
     }
     let (location, found) = find_source(batch, caller, rename.from)?;
-    check_source(caller, &found.entry, rename.replace)?;
-    authorize_source(batch, caller, &location, &found.entry, true)?;
+    check_source(batch, caller, &location, &found.entry, rename.replace)?;
+    authorize_source(batch, caller, &location, &found.entry, rename.replace, true)?;
+    if let Some(arrived) = incoming {
+        access::create(batch, caller, &location, arrived.kind())?;
+    }
     junctions::before_change(batch, &found.entry)?;
     rename.check_source(batch, caller, &location, &found.entry)?;
     Ok((location, Some(found)))

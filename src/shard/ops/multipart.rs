@@ -4,7 +4,9 @@
 //! 2. An object consists of exactly the parts that its writer has named by number and MD5.
 //! 3. The step that ends an upload hands every page of its parts to the object, or releases it.
 
+use crate::ops::access::Goal;
 use crate::ops::uploads::{self, StoredUpload};
+use crate::ops::writable::{self, WriteRequest};
 use crate::ops::write::{self, NewObject};
 use crate::ops::{access, objects};
 use crate::quotas::enforce::{ensure_upload_fits, may_limit};
@@ -14,13 +16,16 @@ use crate::schema::records::{Upload, decode};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::content::draft::{ContentWriter, Draft, Packing};
-use crate::state::resolve::EntryLocation;
+use crate::state::resolve::{self, EntryLocation};
+use crate::state::tags;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
+use dfs_access::policy::Fact;
+use dfs_access::{Action, Details, Subject};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::limits::{MULTIPART_TTL_MS, PART_CHECKSUM_BYTES_MAX, PARTS_MAX};
 use dfs_core::types::{
-    ETag, Extension, Extensions, Inode, Kind, MultipartUpload, Precondition, S3Checksum, ShardTime,
+    ETag, Extension, Extensions, Inode, MultipartUpload, Precondition, S3Checksum, ShardTime,
     UploadId, Xattrs,
 };
 use dfs_proto::{
@@ -109,7 +114,11 @@ fn create(
         return reject(Reason::XattrsTooLarge { bytes });
     }
     let location = objects::target(batch, caller, &op.path, bucket_depth)?;
-    uploads::find_writable(batch, caller, &location, Precondition::Any, Kind::File)?;
+    let mut request =
+        WriteRequest::object(Precondition::Any, tags::among(xattrs), NewLock::default());
+    request.values.retention = Fact::CheckedElsewhere;
+    request.values.legal_hold = Fact::CheckedElsewhere;
+    writable::find(batch, caller, &location, request)?;
     let key = MultipartKeys::new(location.parent, &location.name, op.upload).upload();
     if let Some(stored) = get(batch, key.clone())? {
         return if stored.row.user == caller.user.uid {
@@ -248,7 +257,15 @@ fn find(
     caller: &Caller<'_>,
     op: &MultipartOp,
 ) -> StepResult<UsableUpload> {
-    let location = match access::locate(batch, caller, &op.path) {
+    let is_abort = op.step == MultipartStep::Abort;
+    let action = if is_abort {
+        Action::AbortUpload
+    } else {
+        Action::Lookup
+    };
+    let goal = Goal::new(action, &op.path, Subject::Name);
+    let located = resolve::locate(batch, &op.path);
+    let location = match located.map_err(|why| access::unless_denied(batch, caller, goal, why)) {
         Err(OpError::Rejected(why))
             if matches!(
                 why.reason,
@@ -261,10 +278,24 @@ fn find(
     };
     let location = location.ok_or(Reason::NoSuchMultipartUpload)?;
     let keys = MultipartKeys::new(location.parent, &location.name, op.upload);
-    let stored = get(batch, keys.upload())?.ok_or(Reason::NoSuchMultipartUpload)?;
-    let may_abort = caller.user.admin && op.step == MultipartStep::Abort;
-    if stored.row.user != caller.user.uid && !may_abort {
-        return reject(Reason::OtherUsersUpload);
+    let stored = get(batch, keys.upload())?;
+    let subject = stored
+        .as_ref()
+        .map_or(Subject::Name, |it| Subject::Upload(it.row.user));
+    access::require(
+        batch,
+        caller,
+        action,
+        &location,
+        subject,
+        Details::default(),
+    )?;
+    let stored = stored.ok_or(Reason::NoSuchMultipartUpload)?;
+    if !is_abort {
+        if stored.row.user != caller.user.uid {
+            return reject(Reason::OtherUsersUpload);
+        }
+        writable::continue_upload(batch, caller, &location)?;
     }
     Ok(UsableUpload {
         location,

@@ -95,7 +95,8 @@ pub(crate) fn describe(
             let found = look_up(batch, &unchecked, address_of(op)?)?;
             Effect::Attrs(match found.entry.ok_or(Reason::NoSuchEntry)? {
                 Entry::File { file, .. } => {
-                    let is_visible = caller.user.may_see_etag(&file.attrs);
+                    // The generation is withheld together with the version.
+                    let is_visible = output.etag.version.0 > 0;
                     let generation = is_visible.then(|| file.generation());
                     PosixAttrs::new(&file.attrs, file.size, generation.unwrap_or_default())
                 }
@@ -158,7 +159,7 @@ fn look_up(
 ) -> StepResult<AddressedEntry> {
     let location = match address {
         Address::Path(path) if resolve::is_own_root(batch, path)? => {
-            access::search_above(batch, caller)?;
+            access::look_up_root(batch, caller)?;
             let entry = Some(resolve::root_entry(batch)?);
             return Ok(AddressedEntry { dir: None, entry });
         }

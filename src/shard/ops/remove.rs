@@ -42,7 +42,7 @@ pub(crate) fn remove(
         return purge_marker(batch, caller, &location, marker);
     }
     let keeps_versions = !purge && location.versioned_tree().is_some();
-    let found = access::existing(caller, precondition, found)?;
+    let found = access::existing(batch, caller, &location, precondition, found)?;
     match (found.entry.kind(), what) {
         (Kind::Dir, Removal::File) => return reject(Reason::IsDir),
         // The client must remove each file, so that it gets a marker.
@@ -53,7 +53,8 @@ pub(crate) fn remove(
             checked => checked?,
         },
         (Kind::Dir, Removal::Tree) => {
-            if let Err(denial) = access::remove_tree(batch, caller, &found.entry) {
+            if let Err(denial) = access::remove_tree(batch, caller, &location, &found.entry, purge)
+            {
                 // The client would go on entry by entry, and remove all but the locked files.
                 object_lock::ensure_none_in(batch, caller.wall, &found.entry)?;
                 return Err(denial);
@@ -64,14 +65,12 @@ pub(crate) fn remove(
         (Kind::Dir, _) => before_rmdir(batch, &found.entry)?,
         (kind, Removal::EmptyDir) => return reject(Reason::NotDir { kind }),
         _ if keeps_versions => {
+            let trash_ms = Effect::KEPT_FOREVER;
+            let effect = Effect::Removed { trash_ms };
+            let output = access::output(batch, caller, &location, &found.entry, effect)?;
             // Unlike a delete through S3, this erases nothing while versioning is suspended.
             supersede::add_marker(batch, caller, &location, false)?;
-            let trash_ms = Effect::KEPT_FOREVER;
-            return Ok(access::output(
-                caller,
-                &found.entry,
-                Effect::Removed { trash_ms },
-            ));
+            return Ok(output);
         }
         _ => {}
     }
@@ -94,9 +93,15 @@ fn purge_marker(
     access::unlink(batch, caller, location, entry)?;
     access::purge(batch, caller, location, entry)?;
     object_lock::ensure_none_in(batch, caller.wall, entry)?;
-    let output = access::output(caller, entry, Effect::Removed { trash_ms: 0 });
+    let output = access::output(
+        batch,
+        caller,
+        location,
+        entry,
+        Effect::Removed { trash_ms: 0 },
+    )?;
     markers::take(batch, &marker, None)?;
-    trash::discard(batch, location, marker.row.entry, caller.user.uid, 0)?;
+    trash::discard(batch, location, marker.row.entry, caller.user.author(), 0)?;
     Ok(output)
 }
 
@@ -110,15 +115,16 @@ pub(crate) fn discard(
     trash_ms: u64,
 ) -> StepResult<OpOutput> {
     object_lock::ensure_none_in(batch, caller.wall, &found.entry)?;
+    let effect = Effect::Removed { trash_ms };
+    let output = access::output(batch, caller, location, &found.entry, effect)?;
     let id = found.entry.id();
     let stamp = changelog::record(batch, caller, id, location, LoggedChange::Removed);
     entries::set(batch, stamp, location, Some(&found), None)?;
     if links::after_removal(batch, caller, location, &found.entry)? {
         let effect = Effect::Removed { trash_ms: 0 };
-        return Ok(access::output(caller, &found.entry, effect));
+        return Ok(OpOutput { effect, ..output });
     }
-    let output = access::output(caller, &found.entry, Effect::Removed { trash_ms });
-    trash::discard(batch, location, found.entry, caller.user.uid, trash_ms)?;
+    trash::discard(batch, location, found.entry, caller.user.author(), trash_ms)?;
     Ok(output)
 }
 
@@ -131,7 +137,7 @@ pub(crate) fn discard_replaced(
 ) -> StepResult<()> {
     if !links::after_removal(batch, caller, location, &entry)? {
         let trash_ms = trash::keep_ms(batch, location, &entry)?;
-        trash::discard(batch, location, entry, caller.user.uid, trash_ms)?;
+        trash::discard(batch, location, entry, caller.user.author(), trash_ms)?;
     }
     Ok(())
 }
@@ -165,13 +171,16 @@ pub(crate) fn undelete(
     let location = access::target(batch, caller, path)?;
     let taken = resolve::find(batch, location.parent, &location.name)?;
     let taken = taken.as_ref().map(|found| &found.entry);
-    access::precondition(caller, Precondition::Absent, taken)?;
-    access::write_parent(caller, &location)?;
+    access::precondition(batch, caller, &location, Precondition::Absent, taken)?;
+    access::create(batch, caller, &location, Kind::File)?;
     if let Some(output) = erase_markers(batch, caller, &location)? {
         return Ok(output);
     }
     let found = access::deletion_to_restore(batch, caller, &location)?;
     let entry = &found.row.entry;
+    if entry.kind() == Kind::Dir {
+        access::create(batch, caller, &location, Kind::Dir)?;
+    }
     if entry.file().is_some() && markers::find_at(batch, &location)?.is_some() {
         return reject(VersioningReason::NameHasVersions);
     }
@@ -186,7 +195,7 @@ pub(crate) fn undelete(
     trash::take(batch, &found)?;
     let entry = &entries::with_new_ctime(batch, stamp, entry)?;
     entries::set(batch, stamp, &location, None, Some(entry))?;
-    Ok(access::output(caller, entry, Effect::Changed))
+    access::output(batch, caller, &location, entry, Effect::Changed)
 }
 
 /// Erases the delete markers of a free name, down to its newest version. Returns `None` if it has no
@@ -224,7 +233,13 @@ fn erase_markers(
     }
     chain.latest.attrs.ctime = caller.wall;
     chain.latest.attr_changes += 1;
-    let output = access::output(caller, &chain.clone().into_entry(), Effect::Changed);
+    let output = access::output(
+        batch,
+        caller,
+        location,
+        &chain.clone().into_entry(),
+        Effect::Changed,
+    )?;
     row.replace(batch, caller, location, chain)?;
     Ok(Some(output))
 }

@@ -28,22 +28,30 @@ pub(crate) fn rename(
 ) -> StepResult<OpOutput> {
     validate_paths(from, to, replace)?;
     let (source, moved) = find_source(batch, caller, from)?;
-    check_source(caller, &moved.entry, replace)?;
+    check_source(batch, caller, &source, &moved.entry, replace)?;
+    let unchanged = access::output(batch, caller, &source, &moved.entry, Effect::Unchanged)?;
     if from == to {
         let wanted = match replace {
             Replacement::Matching(etag) => Precondition::Matches(etag),
             Replacement::Object { target, .. } => target,
             Replacement::Never | Replacement::Posix | Replacement::Exchange => Precondition::Any,
         };
-        access::precondition(caller, wanted, Some(&moved.entry))?;
-        return Ok(access::output(caller, &moved.entry, Effect::Unchanged));
+        access::precondition(batch, caller, &source, wanted, Some(&moved.entry))?;
+        return Ok(unchanged);
     }
     junctions::before_change(batch, &moved.entry)?;
     // As in Linux, the errors of looking up the target come before the denials.
     let changes_parent = from.parent() != to.parent();
     let versioning = RenameCheck { from, to, replace };
-    let may_leave = authorize_source(batch, caller, &source, &moved.entry, changes_parent)
-        .and_then(|()| versioning.check_source(batch, caller, &source, &moved.entry));
+    let may_leave = authorize_source(
+        batch,
+        caller,
+        &source,
+        &moved.entry,
+        replace,
+        changes_parent,
+    )
+    .and_then(|()| versioning.check_source(batch, caller, &source, &moved.entry));
     let (target, existing) = match find_target(batch, caller, to, replace) {
         // The leader did not know that another shard has the target, and must prepare that first.
         Err(OpError::Rejected(rejection)) if rejection.reason == Reason::WrongShard => {
@@ -66,18 +74,23 @@ pub(crate) fn rename(
     .map_err(OpError::at_target)?;
     path_limits::ensure_entry_fits(batch, &moved.entry, from, to)?;
     if let (Replacement::Exchange, Some(other)) = (replace, &existing) {
+        access::create(batch, caller, &source, other.entry.kind())?;
         path_limits::ensure_entry_fits(batch, &other.entry, to, from)?;
     }
     if moved.entry.is_linked() && occupant.map(Entry::inode) == Some(moved.entry.inode()) {
         // rename(2) keeps both names of one file. All other interfaces promise that the source goes.
         if caller.posix.is_some() || replace == Replacement::Exchange {
-            return Ok(access::output(caller, &moved.entry, Effect::Unchanged));
+            return Ok(unchanged);
         }
         remove::discard(batch, caller, &source, moved.clone(), 0)?;
     } else {
         move_entry(batch, caller, source, &moved, target, existing, replace)?;
     }
-    Ok(access::output(caller, &moved.entry, Effect::Changed))
+    let effect = Effect::Changed;
+    Ok(OpOutput {
+        effect,
+        ..unchanged
+    })
 }
 
 /// Executes a rename that has passed all checks.
@@ -164,31 +177,36 @@ pub(crate) fn find_source(
 
 /// Rejects the source of a rename of an object unless it is one, and its precondition holds.
 pub(crate) fn check_source(
+    batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
+    location: &EntryLocation,
     entry: &Entry,
     replace: Replacement,
 ) -> StepResult<()> {
     match replace {
         Replacement::Object { .. } if entry.kind() != Kind::File => reject(Reason::NoSuchEntry),
-        Replacement::Object { source, .. } => access::precondition(caller, source, Some(entry)),
+        Replacement::Object { source, .. } => {
+            access::precondition(batch, caller, location, source, Some(entry))
+        }
         _ => Ok(()),
     }
 }
 
-/// Rejects unless the caller may move an entry away from its name.
+/// Rejects unless the caller may move an entry away from its name and, in an exchange, put another of
+/// the same kind there.
 pub(crate) fn authorize_source(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: &EntryLocation,
     entry: &Entry,
+    replace: Replacement,
     changes_parent: bool,
 ) -> StepResult<()> {
-    access::unlink(batch, caller, location, entry)?;
-    if changes_parent {
-        access::reparent(batch, caller, entry)
-    } else {
-        Ok(())
+    access::move_away(batch, caller, location, entry, changes_parent)?;
+    if replace == Replacement::Exchange {
+        access::create(batch, caller, location, entry.kind())?;
     }
+    Ok(())
 }
 
 /// Validates the target for an entry of kind `moved` that arrives from another shard. Returns its
@@ -236,7 +254,7 @@ fn find_target(
         Replacement::Object { target, .. } => target,
     };
     let entry = existing.as_ref().map(|found| &found.entry);
-    access::precondition(caller, precondition, entry)?;
+    access::precondition(batch, caller, &target, precondition, entry)?;
     Ok((target, existing))
 }
 
@@ -249,11 +267,12 @@ fn validate_replacement(
     replace: Replacement,
     changes_parent: bool,
 ) -> StepResult<()> {
+    access::create(batch, caller, target, moved)?;
     let Some(replaced) = existing else {
-        return access::write_parent(caller, target);
+        return Ok(());
     };
     if replace == Replacement::Exchange {
-        authorize_source(batch, caller, target, replaced, changes_parent)?;
+        access::move_away(batch, caller, target, replaced, changes_parent)?;
         return junctions::before_change(batch, replaced);
     }
     access::unlink(batch, caller, target, replaced)?;

@@ -11,9 +11,10 @@ use crate::state::caller::Caller;
 use crate::state::content::draft::{ContentWriter, Packing};
 use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation};
-use crate::state::versions;
 use crate::state::write_batch::WriteBatch;
+use crate::state::{tags, versions};
 use crate::versioning::object_lock;
+use dfs_access::{Action, Details, PublicObject, Subject};
 use dfs_core::error::{Invalid, Reason, VersioningReason};
 use dfs_core::types::{
     Compression, Content, FileInfo, Kind, Pages, Precondition, RewriteInfo, SET_ID_BITS,
@@ -37,7 +38,7 @@ pub(crate) fn rewrite(
         Target::Entry(entry) => access::target_entry(batch, caller, entry)?,
     };
     let found = resolve::find(batch, location.parent, &location.name)?;
-    let found = access::existing(caller, op.precondition, found)?;
+    let found = access::existing(batch, caller, &location, op.precondition, found)?;
     let Entry::File {
         inode,
         old_versions,
@@ -84,8 +85,8 @@ fn authorize(
     entry: &Entry,
     file: &FileInfo,
 ) -> StepResult<()> {
-    let user = caller.user;
-    if !user.admin && (!user.owns(&file.attrs) || file.attrs.mode & SET_ID_BITS != 0) {
+    let user = caller.actor();
+    if !user.admin && (user.uid != file.attrs.uid || file.attrs.mode & SET_ID_BITS != 0) {
         return reject(Reason::OnlyOwnerRewrites);
     }
     // Only an administrator's rewrite keeps the version id.
@@ -93,6 +94,28 @@ fn authorize(
         return reject(VersioningReason::OnlyAdminRewrites);
     }
     access::unlink(batch, caller, location, entry)?;
+    let kept = tags::of(batch, &file.attrs)?;
+    let details = Details {
+        owner_overrides: true,
+        ..tags::requested(kept.as_deref()).into()
+    };
+    let mut actions = vec![Action::Write, Action::Erase];
+    if kept.is_some() {
+        actions.push(Action::SetTags);
+    }
+    if file.attrs.extensions.contains::<PublicObject>() {
+        actions.push(Action::SetPermissions);
+    }
+    for action in actions {
+        access::require(
+            batch,
+            caller,
+            action,
+            location,
+            Subject::File(file),
+            details,
+        )?;
+    }
     match ranges::holders(batch, entry)?.first() {
         None => Ok(()),
         Some(holder) => reject(Reason::Locked {
@@ -150,12 +173,12 @@ fn next_version(
     file.attrs.extensions.set(&current.generation());
     file.attrs.extensions.set(&RewriteInfo {
         original: earlier.map_or(current.etag(), |it| it.original),
-        by_admin: caller.user.admin && earlier.is_none_or(|it| it.by_admin),
+        by_admin: caller.actor().admin && earlier.is_none_or(|it| it.by_admin),
         compression,
     });
-    if !caller.user.admin {
+    if !caller.actor().admin {
         // Otherwise an owner could change the bytes unnoticed, or in the name of another author.
-        file.author = caller.user.uid;
+        file.author = caller.user.author();
         file.rewritten = Some(caller.wall);
         file.attrs.ctime = caller.wall;
     }

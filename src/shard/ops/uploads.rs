@@ -5,6 +5,7 @@
 //! that a cross-shard transaction has prepared cannot fail because time has passed.
 
 use crate::ops::access;
+use crate::ops::writable::{self, WriteRequest};
 use crate::quotas::enforce::ensure_upload_fits;
 use crate::schema::keys;
 use crate::schema::records::{GrantedTtl, Header, Reach, Released, Upload, decode, encode};
@@ -14,15 +15,13 @@ use crate::state::checksum;
 use crate::state::content::draft::{ContentWriter, Draft, Packing};
 use crate::state::content::{pages, released};
 use crate::state::dir_delta::DirDelta;
-use crate::state::permission::WRITE;
-use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::permission;
+use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
-use crate::versioning::tree;
 use bytes::Bytes;
+use dfs_access::{Action, Details, Rule, Subject};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{
-    DfsPath, ETag, Extensions, Extent, Inode, Kind, OverwriteRule, Precondition, UploadId,
-};
+use dfs_core::types::{DfsPath, ETag, Extensions, Extent, Inode, Precondition, UploadId};
 use dfs_proto::{Effect, OpOutput, Origin, Staged, UploadRef};
 
 /// A decoded upload with its key and stored bytes.
@@ -41,7 +40,8 @@ pub(crate) fn reserve(
     precondition: Precondition,
 ) -> StepResult<OpOutput> {
     let location = access::target(batch, caller, path)?;
-    find_writable(batch, caller, &location, precondition, Kind::File)?;
+    let request = WriteRequest::reservation(precondition, false);
+    writable::find(batch, caller, &location, request)?;
     reserve_at(batch, caller, &location, id)
 }
 
@@ -92,6 +92,7 @@ pub(crate) fn stage(
 ) -> StepResult<OpOutput> {
     let location = access::target_entry(batch, caller, &upload.entry)?;
     let stored = find(batch, caller, &location, upload.id)?.ok_or(Reason::NoSuchUpload)?;
+    writable::continue_upload(batch, caller, &location)?;
     let mut records = ContentWriter::default();
     let mut draft = records.take(batch, &stored.row)?;
     draft.write(batch, offset, Draft::requested(extents, caller.user.uid)?)?;
@@ -117,62 +118,24 @@ fn renewed(mut row: Upload, header: &Header, ttl_ms: u64) -> Upload {
     row
 }
 
-/// Applies `Op::Abort`. It needs no permission, so a user who has lost it can still free the space.
+/// Applies `Op::Abort`. Only the scope of a key limits it, so that a user who has lost the
+/// permission to write can still free the space.
 pub(crate) fn abort(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     upload: &UploadRef,
 ) -> StepResult<OpOutput> {
     let location = resolve::target_entry(batch, &upload.entry)?;
+    let own = Subject::Upload(caller.user.uid);
+    let details = Details::default();
+    let verdict = permission::verdict(batch, caller, Action::AbortUpload, &location, own, details)?;
+    if verdict.rule == Rule::Scope {
+        permission::enforce(caller, verdict)?;
+    }
     if let Some(stored) = find(batch, caller, &location, upload.id)? {
         release(batch, stored, None)?;
     }
     Ok(output(Effect::Unchanged))
-}
-
-/// Returns the file at a location, if any. Rejects unless the caller may write a file of this kind
-/// there, with this precondition.
-///
-/// Only a regular file has content that its mode lets others change. Any other replacement amounts
-/// to removing the name and creating it again.
-pub(crate) fn find_writable(
-    batch: &mut WriteBatch<'_>,
-    caller: &Caller<'_>,
-    location: &EntryLocation,
-    precondition: Precondition,
-    kind: Kind,
-) -> StepResult<Option<StoredEntry>> {
-    let found = resolve::find(batch, location.parent, &location.name)?;
-    let entry = found.as_ref().map(|found| &found.entry);
-    if entry.is_some_and(|entry| entry.file().is_none()) {
-        return reject(Reason::IsDir);
-    }
-    if entry.is_some()
-        && precondition.supersedes()
-        && location.settings().overwrite == OverwriteRule::Conditional
-    {
-        return reject(Reason::PreconditionRequired);
-    }
-    if let Some(entry) = entry.filter(|_| precondition != Precondition::Absent) {
-        match entry.file() {
-            Some(file) if (file.kind(), kind) == (Kind::File, Kind::File) => {
-                // The owner may have opened the file before it became read-only.
-                if caller.posix.is_none() || !caller.user.owns(&file.attrs) {
-                    access::require(caller, &file.attrs, WRITE)?;
-                }
-            }
-            _ => {
-                access::unlink(batch, caller, location, entry)?;
-                access::take_over(caller, entry)?;
-            }
-        }
-    }
-    access::precondition(caller, precondition, entry)?;
-    tree::ensure_writable(caller, location)?;
-    if entry.is_none() {
-        access::write_parent(caller, location)?;
-    }
-    Ok(found)
 }
 
 /// Removes the row of a complete upload and returns it. The caller takes over its pages. The upload

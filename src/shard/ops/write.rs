@@ -2,23 +2,24 @@
 
 use crate::links;
 use crate::ops::attrs::change_file;
+use crate::ops::writable::{self, Grant, WriteRequest};
 use crate::ops::{access, uploads};
 use crate::schema::records::LoggedChange;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::content::draft::{self, ContentWriter, Draft, Packing};
-use crate::state::permission::{READ, STICKY};
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, changelog, entries, leases, precondition, versions};
+use crate::state::{attrs, changelog, entries, leases, permission, precondition, tags, versions};
 use crate::versioning::chain::VersionChain;
 use crate::versioning::supersede::NewVersion;
 use crate::versioning::{markers, object_lock, supersede, tree};
-use dfs_core::error::{Invalid, Reason};
+use dfs_access::{Action, STICKY, Subject};
+use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::limits::LINK_TARGET_BYTES_MAX;
 use dfs_core::types::{
-    Attrs, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation, ImportedFrom,
-    Kind, Precondition, SET_ID_BITS, Special, Xattrs,
+    Attrs, ChargedTo, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation,
+    ImportedFrom, Kind, MultipartUpload, Precondition, SET_ID_BITS, Special, Xattrs,
 };
 use dfs_proto::{
     AttrChanges, Body, Data, Edit, Effect, NewLock, OpOutput, Target, Write, XattrChange,
@@ -45,6 +46,7 @@ struct Writer<'a> {
     lock: NewLock,
     location: EntryLocation,
     found: Option<StoredEntry>,
+    grant: Option<Grant>,
     /// The kind of the new version.
     kind: Kind,
     /// The write changes the content of a regular file, if there is one, rather than replacing it.
@@ -76,21 +78,22 @@ pub(crate) fn write(
         Body::Edit(_) | Body::Rewrite { .. } => true,
         Body::Special(_) | Body::Replace { .. } => false,
     };
-    let mut object = None;
-    if let Body::Replace {
-        checksum: Some(checksum),
-        ..
-    } = &write.body
-    {
-        object.insert(Extensions::default()).set(checksum);
-    }
+    let request = WriteRequest {
+        precondition: write.precondition,
+        kind,
+        values: tags::requested(tags::after(&write.attrs, None)),
+        edit: keeps_generation.then_some(&write.attrs),
+        is_object: false,
+    };
+    let (found, grant) = writable::find(batch, caller, &location, request)?;
     let mut writer = Writer {
         caller,
         precondition: write.precondition,
         attrs: &write.attrs,
-        object,
+        object: object_fields(&write.body),
         lock: NewLock::default(),
-        found: uploads::find_writable(batch, caller, &location, write.precondition, kind)?,
+        found,
+        grant,
         kind,
         keeps_generation,
         location,
@@ -102,14 +105,15 @@ pub(crate) fn write(
     let new = writer.build(batch, &mut records, &write.body)?;
     if write.skip_if_equal
         && let (Some(found), Some(current)) = (&writer.found, writer.current())
-        && writer.may_compare(current)
+        && writer.may_keep(batch, current)?
         && !writer.replaces_link()
         && !tree::lacks_retention(caller, &writer.location, current)
         && has_checksum(current, &write.body)
         && is_equal(batch, current, &new)?
     {
         records.discard(batch);
-        change_file(batch, caller, &writer.location, found, &writer.changes())?;
+        let changes = writer.changes(batch, &current.attrs)?;
+        change_file(batch, caller, &writer.location, found, &changes)?;
         return Ok(output(current, false));
     }
     writer.commit(batch, records, new)
@@ -144,13 +148,18 @@ pub(crate) fn write_object(
         xattrs: Some(Box::new(XattrChange::Replace(object.xattrs.clone()))),
         ..AttrChanges::default()
     };
+    let mut request = WriteRequest::object(precondition, tags::among(object.xattrs), object.lock);
+    // The first step of a multipart upload, which cannot be skipped, has had the headers.
+    request.values.skips_object_headers = object.fields.contains::<MultipartUpload>();
+    let (found, grant) = writable::find(batch, caller, &location, request)?;
     let mut writer = Writer {
         caller,
         precondition,
         attrs: &attrs,
         object: Some(object.fields),
         lock: object.lock,
-        found: uploads::find_writable(batch, caller, &location, precondition, Kind::File)?,
+        found,
+        grant,
         kind: Kind::File,
         keeps_generation: false,
         location,
@@ -214,17 +223,13 @@ impl Writer<'_> {
         self.found.as_ref()?.entry.file()
     }
 
-    /// Returns whether the caller writes to a file of another user.
-    fn is_foreign(&self) -> bool {
-        let is_own = |file: &FileInfo| self.caller.user.owns(&file.attrs);
-        !self.current().is_none_or(is_own)
-    }
-
     /// Returns whether the write replaces another user's entry by the right to remove its name. The
-    /// new version then belongs to the caller, and keeps nothing of the old one but its id.
+    /// new version then is like a new file, and keeps nothing of the old one but its id.
     fn takes_over(&self) -> bool {
-        let kinds = (self.current().map(FileInfo::kind), self.kind);
-        self.is_foreign() && kinds != (Some(Kind::File), Kind::File)
+        self.current().is_some_and(|file| {
+            !self.caller.counts_as_owner(&file.attrs)
+                && (file.kind(), self.kind) != (Kind::File, Kind::File)
+        })
     }
 
     /// Returns whether the write takes one of several names from a file. Only an edit and a mount
@@ -235,23 +240,38 @@ impl Writer<'_> {
         !writes_through && self.current().is_some_and(|file| file.links() > 1)
     }
 
-    /// Returns whether the caller may learn that the content is equal, and keep the version.
-    fn may_compare(&self, current: &FileInfo) -> bool {
-        !self.is_foreign() || !self.takes_over() && self.caller.user.may(&current.attrs, READ)
+    /// Returns whether the caller may learn that the content is equal, and keep the version with its tags.
+    fn may_keep(&self, batch: &mut WriteBatch<'_>, current: &FileInfo) -> Result<bool> {
+        let file = Subject::File(current);
+        let details = access::as_if_open();
+        let read = permission::verdict(
+            batch,
+            self.caller,
+            Action::Read,
+            &self.location,
+            file,
+            details,
+        )?;
+        let clears_tags = !self.keeps_generation
+            && tags::after(self.attrs, None).is_none()
+            && tags::of(batch, &current.attrs)?.is_some();
+        Ok(read.is_allowed() && !self.takes_over() && !clears_tags)
     }
 
-    /// Returns the attribute changes that apply. As with the mode of open(2), another user's file
-    /// keeps its owner and mode; it gets only what describes the new content.
-    fn changes(&self) -> Cow<'_, AttrChanges> {
-        if self.is_foreign() && !self.takes_over() {
-            Cow::Owned(AttrChanges {
-                mtime: self.attrs.mtime,
-                xattrs: self.attrs.xattrs.clone(),
-                ..AttrChanges::default()
-            })
-        } else {
-            Cow::Borrowed(self.attrs)
-        }
+    /// Returns the attribute changes that apply to `base`.
+    fn changes(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        base: &Attrs,
+    ) -> StepResult<Cow<'_, AttrChanges>> {
+        let location = &self.location;
+        let changes = match self.current().filter(|_| !self.takes_over()) {
+            Some(file) => writable::changes_of(batch, self.caller, location, file, self.attrs)?,
+            None if self.grant.is_some() => Cow::Owned(Grant::limit(location, self.attrs)),
+            None => Cow::Borrowed(self.attrs),
+        };
+        attrs::authorize_owner(batch, self.caller, location, base, &changes)?;
+        Ok(changes)
     }
 
     fn build(
@@ -400,12 +420,18 @@ impl Writer<'_> {
             }
         };
         let mut attrs = self.base_attrs(id);
-        attrs::apply_to_version(batch, self.caller, &mut attrs, self.kind, &self.changes())?;
+        let changes = self.changes(batch, &attrs)?;
+        let is_edit =
+            self.keeps_generation && self.current().is_some_and(|it| it.kind() == Kind::File);
+        attrs::apply_to_version(batch, self.caller, &mut attrs, self.kind, &changes, is_edit)?;
+        if self.grant.is_some() {
+            writable::charge_caller(self.caller, &mut attrs);
+        }
         if let Some(fields) = &self.object {
             attrs.extensions.extend(fields);
         }
         let current = self.current();
-        match current.filter(|file| self.keeps_generation && file.kind() == Kind::File) {
+        match current.filter(|_| is_edit) {
             Some(file) => attrs.extensions.set(&file.generation()),
             None => drop(attrs.extensions.take::<Generation>()),
         }
@@ -415,7 +441,7 @@ impl Writer<'_> {
             version,
             incarnation: batch.header().incarnation,
             attr_changes: 0,
-            author: self.caller.user.uid,
+            author: self.caller.user.author(),
             rewritten: current.map(|_| self.caller.wall),
             size,
             content_hash: hash,
@@ -436,6 +462,9 @@ impl Writer<'_> {
         let Some(current) = self.current().filter(|_| !self.takes_over()) else {
             let mut attrs = attrs::new(self.caller, id, default_mode);
             attrs::inherit_group(&self.location, &mut attrs);
+            if let Some(grant) = self.grant {
+                writable::give_to(grant.owner, &self.location, &mut attrs);
+            }
             return attrs;
         };
         let mut attrs = current.attrs.clone();
@@ -443,6 +472,7 @@ impl Writer<'_> {
         attrs.ctime = self.caller.wall;
         attrs.mtime = self.caller.wall;
         attrs.extensions.clear_content_fields();
+        attrs.extensions.take::<ChargedTo>();
         // A file that replaces a link must not inherit its mode, which lets all users write.
         attrs.mode = if current.kind() == kind {
             attrs.mode & !SET_ID_BITS
@@ -500,6 +530,16 @@ fn validate_special(caller: &Caller<'_>, special: &Special) -> StepResult<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Returns the fields of the object that a body is the copy of.
+fn object_fields(body: &Body) -> Option<Extensions> {
+    let Body::Replace { checksum, .. } = body else {
+        return None;
+    };
+    let mut fields = Extensions::default();
+    fields.set(checksum.as_ref()?);
+    Some(fields)
 }
 
 /// Returns whether a file has the S3 ETag that the body sets, if it sets one.

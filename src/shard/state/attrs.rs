@@ -4,13 +4,15 @@ use crate::schema::command::Principal;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::content::blobs;
-use crate::state::permission::{SET_GID, STICKY, WRITE};
+use crate::state::permission::{self, require};
 use crate::state::resolve::EntryLocation;
+use crate::state::tags;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::work_limits::bytes_as_extents;
+use dfs_access::{Action, Details, Role, SET_GID, Subject, TAGS_XATTR};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{
-    AccessTime, Attrs, Extensions, FileId, Kind, MODE_BITS, SET_ID_BITS, Xattrs,
+    AccessTime, Attrs, ChargedTo, Extensions, FileId, Kind, MODE_BITS, SET_ID_BITS, Xattrs,
 };
 use dfs_proto::{AttrChanges, ModeChange, XattrChange};
 
@@ -27,8 +29,8 @@ const XATTR_COST: u64 = 32;
 pub(crate) fn new(caller: &Caller<'_>, id: FileId, mode: u16) -> Attrs {
     Attrs {
         id,
-        uid: caller.user.uid,
-        gid: caller.user.gid,
+        uid: caller.actor().uid,
+        gid: caller.actor().gid,
         mode,
         created: caller.wall,
         ctime: caller.wall,
@@ -54,45 +56,100 @@ pub(crate) fn inherit_group(location: &EntryLocation, attrs: &mut Attrs) -> bool
 /// Extended attributes need write permission, as in xattr(7). An owner who sets the mode with them
 /// needs none, because that owner could also grant it first.
 pub(crate) fn authorize(
+    batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
+    location: Option<&EntryLocation>,
+    subject: Subject<'_>,
     attrs: &Attrs,
-    kind: Kind,
     changes: &AttrChanges,
 ) -> StepResult<()> {
     if !caller.checked {
         return Ok(());
     }
-    let is_owner = caller.user.owns(attrs);
-    let sets_mode = sets_mode(changes);
-    let sets_time = changes.mtime.is_some() || changes.atime.is_some();
-    let is_touch = sets_time && is_foreign_touch(caller, attrs);
-    if !is_owner && (sets_mode || sets_owner(changes) || sets_time && !is_touch) {
-        return reject(Reason::NotOwner);
+    let mut details = Details::default();
+    let mut need = |action, details| require(batch, caller, action, location, subject, details);
+    if sets_permissions(changes) {
+        need(Action::SetPermissions, details)?;
     }
-    if is_touch && !caller.user.may(attrs, WRITE) {
-        return reject(Reason::NoWritePermission);
+    if gives_away(caller, attrs, changes) {
+        need(Action::Administer, details)?;
+    }
+    if changes.mtime.is_some() || changes.atime.is_some() {
+        let action = if is_foreign_touch(caller, attrs) {
+            Action::Write
+        } else {
+            Action::SetTimes
+        };
+        need(action, details)?;
     }
     let Some(change) = changes.xattrs.as_deref() else {
         return Ok(());
     };
-    // The mode of a link or a device says nothing about who may use its space.
-    let is_special = !matches!(kind, Kind::File | Kind::Dir);
-    let is_sticky = kind == Kind::Dir && attrs.mode & STICKY != 0;
-    match change {
-        XattrChange::Set { name, .. } | XattrChange::Remove(name)
-            if is_special && name.starts_with("user.") =>
-        {
-            reject(Reason::NoUserXattrs)
-        }
-        _ if !is_owner && (is_special || is_sticky) => reject(Reason::NotOwner),
-        _ if sets_mode || caller.user.may(attrs, WRITE) => Ok(()),
-        _ => reject(Reason::NoWritePermission),
+    let name = match change {
+        XattrChange::Set { name, .. } | XattrChange::Remove(name) => name.as_str(),
+        XattrChange::Replace(_) => "",
+    };
+    if name.starts_with("user.") && subject.file().is_some_and(|it| it.kind() != Kind::File) {
+        return reject(Reason::NoUserXattrs);
     }
+    let new = tags::after(changes, None);
+    details.owner_overrides = sets_mode(changes);
+    details.values = tags::requested(new);
+    if name != TAGS_XATTR {
+        need(Action::SetXattrs, details)?;
+    }
+    let sets_tags = match change {
+        XattrChange::Replace(_) if tags::of(batch, attrs)?.as_deref() != new => true,
+        // Success would confirm a guess of the tags.
+        XattrChange::Replace(_) if new.is_some() => {
+            !permission::verdict(batch, caller, Action::ReadTags, location, subject, details)?
+                .is_allowed()
+        }
+        _ => name == TAGS_XATTR,
+    };
+    if sets_tags {
+        tags::authorize(batch, caller, location, subject, details)?;
+    }
+    Ok(())
+}
+
+/// Returns whether changes need `Action::SetPermissions` on an existing entry.
+pub(crate) fn sets_permissions(changes: &AttrChanges) -> bool {
+    sets_mode(changes) || sets_owner(changes)
+}
+
+/// Returns whether an administrator sets another owner, and no kernel has checked that. [`apply`]
+/// rejects all other users.
+fn gives_away(caller: &Caller<'_>, attrs: &Attrs, changes: &AttrChanges) -> bool {
+    caller.user.admin
+        && caller.user.role == Role::User
+        && changes.uid.is_some_and(|uid| uid != attrs.uid)
+}
+
+/// Rejects unless the caller may give the requested owner to a new version or directory.
+pub(crate) fn authorize_owner(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    attrs: &Attrs,
+    changes: &AttrChanges,
+) -> StepResult<()> {
+    if gives_away(caller, attrs, changes) {
+        require(
+            batch,
+            caller,
+            Action::Administer,
+            location,
+            Subject::Name,
+            Details::default(),
+        )?;
+    }
+    Ok(())
 }
 
 /// Returns whether the caller asks for the present time on another user's entry.
 fn is_foreign_touch(caller: &Caller<'_>, attrs: &Attrs) -> bool {
-    caller.posix.is_some_and(|options| options.touch) && !caller.user.owns(attrs)
+    caller.posix.is_some_and(|options| options.touch) && !caller.counts_as_owner(attrs)
 }
 
 fn sets_mode(changes: &AttrChanges) -> bool {
@@ -148,7 +205,7 @@ pub(crate) fn apply(
         } else {
             changed_visible_xattrs(&old, change)?
         };
-        if !caller.user.owns(&before) {
+        if !caller.counts_as_owner(&before) {
             keep_owner_xattrs(kind, &old, change, &mut new)?;
         }
         // A rollback or a sync replaces all attributes, also with an administrator's rights.
@@ -170,13 +227,15 @@ pub(crate) fn apply(
 }
 
 /// Like [`apply`], for a new version of a file. That first loses the capabilities of its
-/// predecessor, which like the set-id bits were granted to the old content.
+/// predecessor, which like the set-id bits were granted to the old content. Only an edit keeps
+/// the tags.
 pub(crate) fn apply_to_version(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     attrs: &mut Attrs,
     kind: Kind,
     changes: &AttrChanges,
+    is_edit: bool,
 ) -> StepResult<()> {
     let mut stripped = None;
     if attrs.xattrs.is_some() {
@@ -186,7 +245,8 @@ pub(crate) fn apply_to_version(
         if changes.xattrs.is_none() {
             batch.charge_extents(bytes_as_extents(xattrs.bytes() as u64))?;
         }
-        if xattrs.0.remove(CAPABILITIES).is_some() {
+        let drops_tags = !is_edit && xattrs.0.remove(TAGS_XATTR).is_some();
+        if xattrs.0.remove(CAPABILITIES).is_some() || drops_tags {
             stripped = blobs::put_xattrs(batch, &xattrs)?;
             attrs.xattrs = stripped;
         }
@@ -207,7 +267,10 @@ fn change_owner(user: &Principal, attrs: &mut Attrs, changes: &AttrChanges) -> S
     if !(user.admin || uid.is_none() && is_own_gid) {
         return reject(Reason::OnlyAdminGivesAway);
     }
-    attrs.uid = uid.unwrap_or(attrs.uid);
+    if let Some(uid) = uid {
+        attrs.uid = uid;
+        attrs.extensions.take::<ChargedTo>();
+    }
     attrs.gid = gid.unwrap_or(attrs.gid);
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Pure: the user on whose behalf an operation runs.
 
 use crate::schema::command::Principal;
-use dfs_core::types::{FileId, Inode, Timestamp, TxnId};
+use dfs_access::{Role, User};
+use dfs_core::types::{Attrs, FileId, Inode, Timestamp, TxnId};
 use dfs_proto::delegation::Stamp;
 use dfs_proto::{LockToken, PosixOptions};
 
@@ -53,6 +54,20 @@ impl<'a> Caller<'a> {
             file_id: stamp.file_id,
             ..*self
         }
+    }
+
+    /// Returns the local user of a shared mount, or else the authenticated one.
+    pub fn actor(&self) -> &'a User {
+        match &self.user.role {
+            Role::SharedMount(local) => &local.user,
+            _ => &self.user.user,
+        }
+    }
+
+    /// Returns whether a permitted change of an entry has the effects that its owner's would have. That
+    /// holds on a shared mount, whose kernel passes on only what it permits. It authorizes nothing.
+    pub fn counts_as_owner(&self, attrs: &Attrs) -> bool {
+        self.user.admin || self.user.uid == attrs.uid
     }
 
     /// Returns the id of the entry that the caller creates under a new inode.

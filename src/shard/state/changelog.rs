@@ -90,7 +90,7 @@ fn write(
     let row = ChangeRow {
         time: header.time,
         wall,
-        user: caller.user.uid,
+        user: caller.user.author(),
         id,
         path,
         change,

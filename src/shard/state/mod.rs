@@ -30,6 +30,7 @@ pub(crate) mod precondition;
 pub(crate) mod resolve;
 pub mod snapshots;
 pub mod subtree;
+pub(crate) mod tags;
 pub mod transactions;
 pub(crate) mod trash;
 pub(crate) mod versions;

@@ -8,7 +8,9 @@ use crate::state::content::blobs;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
 use dfs_access::policy::Fact;
-use dfs_access::{Action, Ancestors, Details, Principal, Subject, TAGS_XATTR, Target, Verdict};
+use dfs_access::{
+    Action, Ancestors, Details, Principal, Rule, Subject, TAGS_XATTR, Target, Verdict,
+};
 use dfs_core::error::{Reason, Result};
 use dfs_store::KeyspaceRead;
 
@@ -49,28 +51,54 @@ pub(crate) fn verdict_on(
     Ok(verdict)
 }
 
-/// Like [`verdict_on`], for the subject at a location.
-pub(crate) fn verdict(
+/// Like [`verdict_on`], for the subject at a location. The shard's root has none.
+pub(crate) fn verdict<'l>(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     action: Action,
-    location: &EntryLocation,
+    location: impl Into<Option<&'l EntryLocation>>,
     subject: Subject<'_>,
     details: Details<'_>,
 ) -> Result<Verdict> {
-    let path = &[&batch.prefix()?, "/", &location.path()].concat();
-    let ancestors = location.ancestors();
-    verdict_on(
-        batch,
-        caller,
-        action,
-        Target {
-            path,
-            ancestors,
-            subject,
-            details,
-        },
-    )
+    let of_root;
+    let (path, ancestors) = match location.into() {
+        Some(location) => (location.absolute_path(), location.ancestors()),
+        None => {
+            of_root = ancestors_of_root(batch.parent_link()?.as_ref());
+            (batch.prefix()?.to_string(), &of_root)
+        }
+    };
+    let path = if path.is_empty() { "/" } else { &path };
+    let target = Target {
+        path,
+        ancestors,
+        subject,
+        details,
+    };
+    verdict_on(batch, caller, action, target)
+}
+
+/// Like [`verdict`], and rejects a checked caller who may not take the action.
+pub(crate) fn require<'l>(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    action: Action,
+    location: impl Into<Option<&'l EntryLocation>>,
+    subject: Subject<'_>,
+    details: Details<'_>,
+) -> StepResult<()> {
+    if caller.checked {
+        verdict(batch, caller, action, location, subject, details)?.result()?;
+    }
+    Ok(())
+}
+
+/// Rejects a checked caller whom a verdict denies. Returns the rule that allows, if one does.
+pub(crate) fn enforce(caller: &Caller<'_>, verdict: Verdict) -> StepResult<Option<Rule>> {
+    match verdict.result() {
+        Err(denial) if caller.checked => Err(denial.into()),
+        result => Ok(result.ok()),
+    }
 }
 
 /// Rejects a checked caller who may not take an action on an entry. The shard's root has no location.
@@ -94,27 +122,7 @@ pub(crate) fn authorize(
             Subject::Dir(&dir.permissions, &dir.settings)
         }
     };
-    let verdict = match location {
-        Some(location) => verdict(batch, caller, action, location, subject, details)?,
-        None => {
-            let prefix = batch.prefix()?;
-            let path = if prefix.is_empty() { "/" } else { &prefix };
-            let ancestors = &ancestors_of_root(batch.parent_link()?.as_ref());
-            verdict_on(
-                batch,
-                caller,
-                action,
-                Target {
-                    path,
-                    ancestors,
-                    subject,
-                    details,
-                },
-            )?
-        }
-    };
-    verdict.result()?;
-    Ok(())
+    require(batch, caller, action, location, subject, details)
 }
 
 /// Returns the ancestors of the root of a shard with this link.

@@ -47,6 +47,13 @@ impl EntryLocation {
         }
     }
 
+    /// Returns the path from `/`.
+    pub fn absolute_path(&self) -> String {
+        let dir = self.dir.path.as_str();
+        let separator = if dir.is_empty() { "" } else { "/" };
+        [&*self.dir.prefix, separator, dir, "/", self.name.as_str()].concat()
+    }
+
     /// Returns the number of components of its absolute path.
     pub fn depth(&self) -> usize {
         self.dir.depth + 1
@@ -243,6 +250,7 @@ pub(crate) fn walk_to_parent(
 /// Resolves the shard's root, whose ancestors' attributes are in the parent link.
 pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
     let inode = batch.header().root;
+    let prefix = batch.prefix()?;
     let link = batch.parent_link()?;
     let record = batch.dir(inode)?;
     let above = link.as_ref().map_or(&[][..], |link| &link.dirs);
@@ -256,6 +264,7 @@ pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
     }
     Ok(Arc::new(ResolvedDir {
         inode,
+        prefix,
         versioned,
         quotas: quotas::of_root(link.as_ref(), inode, record.settings.quota),
         path: String::new(),

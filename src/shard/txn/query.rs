@@ -3,7 +3,7 @@
 use crate::delegations;
 use crate::ops::access;
 use crate::ops::move_across::fingerprint;
-use crate::ops::rename::{authorize_source, find_source, resolve_source, validate_target};
+use crate::ops::rename::{find_source, resolve_source, validate_target};
 use crate::quotas::{ShardTotals, survey};
 use crate::read::as_of::{self, Coverage, PendingRead, ResumedReads};
 use crate::read::{self, Probe, Probed, Trace, Traced};
@@ -370,7 +370,7 @@ fn may_move(batch: &mut WriteBatch<'_>, user: &Principal, from: &DfsPath) -> Ste
     let caller = Caller::new(user, Timestamp::default()).checked();
     ensure_attached(batch)?;
     let (location, found) = find_source(batch, &caller, from)?;
-    authorize_source(batch, &caller, &location, &found.entry, true)
+    access::move_away(batch, &caller, &location, &found.entry, true)
 }
 
 fn export(

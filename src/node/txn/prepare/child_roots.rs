@@ -15,7 +15,7 @@ use dfs_proto::{ObjectStep, Op, PathRole, Rejection};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::{Blocker, Reattachment};
 use dfs_shard::txn::call;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl Coordinator {
@@ -56,12 +56,14 @@ impl Coordinator {
     /// Asks the frozen shards that are removed as a bucket or as a hidden directory what they hold.
     /// Returns all shards of each tree that must stay, with its number of entries. Marks those that
     /// were asked as removed only if empty, which needs no permission for their contents.
+    /// Drops those whose roots S3 does not show from `frozen`, because they need none at all.
     async fn count_keys(
         &self,
         request: &Request,
-        frozen: &mut [Reattachment],
+        frozen: &mut Vec<Reattachment>,
     ) -> Result<BTreeMap<GroupId, Blocker>> {
         let mut must_stay = BTreeMap::new();
+        let mut hidden = BTreeSet::new();
         for op in &request.mutation.ops {
             let Some(top) = op.facts().cleared else {
                 continue;
@@ -89,12 +91,24 @@ impl Coordinator {
                 };
                 entries += stats.visible_entries().max(is_in_use.into());
             }
-            for (reattachment, _) in tree {
+            for (reattachment, is_top) in tree {
+                if !(is_bucket && is_top) {
+                    hidden.insert(reattachment.shard);
+                }
                 reattachment.require_empty = true;
                 if entries > 0 {
                     must_stay.insert(reattachment.shard, Blocker::Entries(entries));
                 }
             }
+        }
+        // Another kind of operation may be the one that removes them.
+        if request
+            .mutation
+            .ops
+            .iter()
+            .all(|op| op.facts().cleared.is_some() || op.facts().is_on_object)
+        {
+            frozen.retain(|it| !hidden.contains(&it.shard));
         }
         Ok(must_stay)
     }
@@ -106,7 +120,7 @@ impl Coordinator {
         mut unlinked: Vec<Reattachment>,
     ) -> Result<(), Obstacle> {
         unlinked.retain(Reattachment::unlinks_root);
-        if unlinked.is_empty() || request.user.admin {
+        if unlinked.is_empty() {
             return Ok(());
         }
         let ops = &request.mutation.ops;

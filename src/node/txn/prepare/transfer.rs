@@ -72,7 +72,7 @@ impl Coordinator {
         for (index, shard) in &plan.remote {
             parts.entry(*shard).or_default().insert(*index, None);
         }
-        let is_restricted = !plan.renames.is_empty() && !request.user.admin;
+        let is_restricted = request.user.role != dfs_access::Role::Node;
         let transfers = &Transfers {
             coordinator: self,
             shard: shard.id,

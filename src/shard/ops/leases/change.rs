@@ -9,8 +9,10 @@ use crate::schema::steps::Access;
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_no_intent_below;
 use crate::state::leases::{self, ranges};
+use crate::state::permission;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
+use dfs_access::{Ancestors, Target};
 use dfs_core::error::{Code, Invalid, Reason};
 use dfs_core::limits::{FILE_RANGES_MAX, LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
 use dfs_core::types::{DfsPath, ETag, FileId, LeaseId, ShardTime, Uid};
@@ -187,7 +189,14 @@ fn set_range(
     request: &RangeRequest,
 ) -> StepResult<Effect> {
     let (location, entry) = locked_file(batch, caller, path, file)?;
-    ensure_lockable(caller, &entry, request.range, request.mode)?;
+    ensure_lockable(
+        batch,
+        caller,
+        &location,
+        &entry,
+        request.range,
+        request.mode,
+    )?;
     let user = caller.user.uid;
     let id = request.id;
     let now = batch.header().time;
@@ -343,8 +352,10 @@ fn with_range_token(
         Action::Check => return Ok(Effect::Unchanged),
         Action::Renew(expires) => {
             let own = &mut holders[at];
-            for (range, mode) in &own.ranges {
-                ensure_lockable(caller, &entry, *range, Some(*mode))?;
+            for wanted in [RangeMode::Shared, RangeMode::Exclusive] {
+                if let Some((range, _)) = own.ranges.iter().find(|(_, mode)| *mode == wanted) {
+                    ensure_lockable(batch, caller, &location, &entry, *range, Some(wanted))?;
+                }
             }
             extend(&mut own.lease, expires);
             leased(batch, &own.lease, token.target)
@@ -364,9 +375,13 @@ fn force_release(
     path: &DfsPath,
     scope: LockScope,
 ) -> StepResult<Effect> {
-    if !caller.user.admin {
+    if !caller.actor().admin {
         return reject(Reason::OnlyAdminForcesUnlock);
     }
+    // No directory has a say in this action.
+    let ancestors = Ancestors::default();
+    let target = Target::new(path.as_str(), &ancestors, dfs_access::Subject::Name);
+    permission::verdict_on(batch, caller, dfs_access::Action::Administer, target)?.result()?;
     let subject = Subject::resolve(batch, caller, path, scope)?;
     let mut was_held = subject.lock(batch)?.is_some();
     leases::set(batch, subject.key(), None, None)?;

@@ -45,8 +45,8 @@ pub fn blocker(
             mode,
             ..
         } => {
-            let (_, entry) = locked_file(batch, caller, op.path(), file)?;
-            ensure_lockable(caller, &entry, range, mode)?;
+            let (location, entry) = locked_file(batch, caller, op.path(), file)?;
+            ensure_lockable(batch, caller, &location, &entry, range, mode)?;
             let holders = ranges::holders(batch, &entry)?;
             Ok(mode.and_then(|mode| ranges::conflict(&holders, user.uid, id, range, mode)))
         }

@@ -7,10 +7,11 @@ use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::leases::locks;
-use crate::state::permission::{READ, SEARCH, STICKY, WRITE};
+use crate::state::permission;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
+use dfs_access::{Action, STICKY, Target};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, Inode, Kind};
 use dfs_proto::{ByteRange, LeaseTarget, LockScope, RangeMode};
@@ -35,7 +36,7 @@ impl Subject {
             return Ok(Subject::Name(location));
         }
         if resolve::is_own_root(batch, path)? {
-            access::search_above(batch, caller)?;
+            access::look_up_root(batch, caller)?;
             return Ok(Subject::Entries(batch.header().root));
         }
         let location = access::locate(batch, caller, path)?.ok_or(Reason::WrongShard)?;
@@ -91,34 +92,53 @@ impl Subject {
     ) -> StepResult<()> {
         let location = match self {
             Subject::Name(location) => location,
-            Subject::Entries(dir) => {
-                let record = batch.dir(*dir)?;
-                let attrs = &record.attrs;
-                // The users of a sticky directory must not be able to block each other's entries.
-                let is_shared = attrs.mode & STICKY != 0 && !caller.user.owns(attrs);
-                return if !caller.user.may(attrs, WRITE | SEARCH) {
-                    reject(Reason::NoWritePermission)
-                } else if is_shared {
-                    reject(Reason::OnlyOwnerLocksSticky)
-                } else if record.division().ranges > 0 {
-                    reject(Reason::DirDivided)
-                } else {
-                    Ok(())
-                };
-            }
+            Subject::Entries(dir) => return ensure_entries_writable(batch, caller, *dir),
         };
+        let details = access::as_if_open();
         let entry = entry_at(batch, location)?;
-        let file = entry.as_ref().and_then(Entry::file);
-        match file.filter(|file| file.kind() == Kind::File) {
-            Some(file) if caller.user.owns(&file.attrs) => Ok(()),
-            Some(file) if !is_renewal || caller.user.may(&file.attrs, WRITE) => {
-                access::require(caller, &file.attrs, WRITE)
+        match &entry {
+            Some(Entry::File { file, .. }) if file.kind() == Kind::File => {
+                let file = dfs_access::Subject::File(file);
+                let write =
+                    permission::verdict(batch, caller, Action::Write, location, file, details)?;
+                if !is_renewal || write.denial != Some(Reason::NoWritePermission) {
+                    return permission::enforce(caller, write).map(drop);
+                }
             }
-            _ => match &entry {
-                Some(entry) if !is_renewal => access::unlink(batch, caller, location, entry),
-                _ => access::write_parent(caller, location),
-            },
+            Some(entry) if !is_renewal => access::unlink(batch, caller, location, entry)?,
+            _ => {}
         }
+        let name = access::name_of(entry.as_ref().map_or(Kind::File, Entry::kind));
+        access::require(batch, caller, Action::Create, location, name, details)
+    }
+}
+
+/// Rejects a caller who may not lock all names of a directory: every one must be creatable.
+fn ensure_entries_writable(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    inode: Inode,
+) -> StepResult<()> {
+    let dir = resolve::live_dir(batch, inode)?.ok_or(Reason::DirRemoved)?;
+    let path = format!("{}/{}", dir.prefix, dir.path);
+    let mut target = Target::new(&path, &dir.ancestors, access::name_of(Kind::Dir));
+    if path != "/" {
+        target.path = path.trim_end_matches('/');
+    }
+    target.details = access::as_if_open();
+    target.details.is_recursive = true;
+    let verdict = permission::verdict_on(batch, caller, Action::Create, target)?;
+    let record = batch.dir(inode)?;
+    // The users of a sticky directory must not be able to block each other's entries.
+    let is_shared = record.attrs.mode & STICKY != 0 && !caller.counts_as_owner(&record.attrs);
+    match verdict.denial {
+        Some(Reason::NoParentWritePermission | Reason::NoSearchPermission { .. }) => {
+            reject(Reason::NoWritePermission)
+        }
+        Some(denial) => reject(denial),
+        None if is_shared => reject(Reason::OnlyOwnerLocksSticky),
+        None if record.division().ranges > 0 => reject(Reason::DirDivided),
+        None => Ok(()),
     }
 }
 
@@ -148,7 +168,9 @@ pub(super) fn locked_file(
 /// Rejects an empty range, and a caller who may not lock a file in this mode. The owner may, as
 /// with a descriptor from before a `chmod`.
 pub(super) fn ensure_lockable(
+    batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
+    location: &EntryLocation,
     entry: &Entry,
     range: ByteRange,
     mode: Option<RangeMode>,
@@ -156,10 +178,11 @@ pub(super) fn ensure_lockable(
     if range.start >= range.end {
         return reject(Reason::Invalid(Invalid::Range));
     }
-    let attrs = entry.file().map(|file| &file.attrs);
-    match (attrs.filter(|attrs| !caller.user.owns(*attrs)), mode) {
-        (Some(attrs), Some(RangeMode::Shared)) => access::require(caller, attrs, READ),
-        (Some(attrs), Some(RangeMode::Exclusive)) => access::require(caller, attrs, WRITE),
-        _ => Ok(()),
-    }
+    let action = match mode {
+        Some(RangeMode::Shared) => Action::Read,
+        Some(RangeMode::Exclusive) => Action::Write,
+        None => return Ok(()),
+    };
+    let details = access::as_if_open();
+    permission::authorize(batch, caller, action, Some(location), entry, details)
 }

@@ -1,7 +1,9 @@
 //! Pure: applies `Op::Object`: puts and deletes objects, and deletes buckets.
 
+use crate::ops::access::Goal;
 use crate::ops::objects::versions::Selected;
 use crate::ops::objects::{markers, paths, versions};
+use crate::ops::writable::{self, WriteRequest};
 use crate::ops::write::{self, NewObject};
 use crate::ops::{access, remove, uploads};
 use crate::schema::cross_shard::Blocker;
@@ -14,6 +16,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{junctions, precondition, trash};
 use crate::versioning::chain::{ChainRow, VersionChain};
 use crate::versioning::tree;
+use dfs_access::{Action, Subject};
 use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{DfsPath, ETag, Extensions, FileInfo, Kind, Precondition, VersionId};
 use dfs_proto::{Effect, ObjectOp, ObjectStep, OpOutput, PutObject, VersionStep};
@@ -30,7 +33,8 @@ pub(crate) fn apply(
             precondition,
         } => {
             let location = paths::target(batch, caller, &op.path, op.bucket_depth)?;
-            uploads::find_writable(batch, caller, &location, *precondition, Kind::File)?;
+            let request = WriteRequest::reservation(*precondition, true);
+            writable::find(batch, caller, &location, request)?;
             uploads::reserve_at(batch, caller, &location, *upload)
         }
         ObjectStep::Put(object) => put(batch, caller, op, object),
@@ -93,13 +97,14 @@ fn delete(
     if wanted != Precondition::Absent {
         precondition::validate_for_existing(wanted)?;
     }
-    let location = match paths::locate_existing(batch, caller, &op.path, op.bucket_depth)? {
+    let goal = Goal::new(Action::Delete, &op.path, Subject::Name);
+    let location = match paths::locate_existing(batch, caller, op, goal.action, goal.name)? {
         Some(location) => location,
         // A key that never existed gets a marker too.
         None if (wanted, version) == (Precondition::Any, None)
             && paths::is_versioned(batch, &op.path)? =>
         {
-            paths::locate_creating(batch, caller, &op.path, op.bucket_depth)?
+            paths::locate_creating(batch, caller, goal, op.bucket_depth)?
         }
         None => return Ok(OpOutput::UNCHANGED),
     };
@@ -115,6 +120,7 @@ fn delete(
     }
     let found = resolve::find(batch, location.parent, &location.name)?;
     let Some(found) = found.filter(|found| found.entry.kind() == Kind::File) else {
+        goal.require(batch, caller, &location)?;
         return Ok(OpOutput::UNCHANGED);
     };
     access::unlink(batch, caller, &location, &found.entry)?;
@@ -129,12 +135,12 @@ fn delete(
             return erase_version(batch, caller, &location, &found, wanted, version);
         }
         // Require permission to see the ETag, because naming a version tests a guess of it.
-        access::ensure_etag_visible(caller, &found.entry)?;
+        access::ensure_etag_visible(batch, caller, &location, &found.entry)?;
         if found.entry.file().map(FileInfo::etag) != Some(version) {
             return Ok(OpOutput::UNCHANGED);
         }
     }
-    access::precondition(caller, wanted, Some(&found.entry))?;
+    access::precondition(batch, caller, &location, wanted, Some(&found.entry))?;
     let trash_ms = location.settings().trash_ms;
     remove::discard(batch, caller, &location, found, trash_ms)
 }
@@ -150,7 +156,7 @@ fn erase_version(
     etag: ETag,
 ) -> StepResult<OpOutput> {
     access::purge(batch, caller, location, &found.entry)?;
-    access::ensure_etag_visible(caller, &found.entry)?;
+    access::ensure_etag_visible(batch, caller, location, &found.entry)?;
     let chain = VersionChain::of(found.entry.clone()).ok_or(Reason::IsDir)?;
     let erased = if etag.version == chain.latest.version {
         Some(chain.latest.clone())

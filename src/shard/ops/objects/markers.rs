@@ -1,18 +1,20 @@
 //! Pure: the keys that end in `/`. Such a key is the [`DirOrigin`] of a directory, so the shard that
 //! has the directory's record changes it. Nothing below the directory is touched.
 
+use crate::ops::access::Goal;
 use crate::ops::objects::{paths, prune};
-use crate::ops::{access, attrs};
+use crate::ops::{access, attrs, dirs};
 use crate::schema::records::{DirRecord, Entry};
-use crate::schema::reject::{StepResult, reject};
+use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::attrs::{BUCKET_SETTINGS, apply, authorize, is_hidden_xattr};
 use crate::state::caller::Caller;
 use crate::state::content::blobs;
-use crate::state::permission::WRITE;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
+use crate::state::{permission, tags};
+use dfs_access::{Action, Details, Subject};
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::types::{Attrs, DirOrigin, Inode, Kind, Precondition, S3Checksum, Xattrs};
+use dfs_core::types::{DirOrigin, Inode, Kind, Precondition, S3Checksum, Xattrs};
 use dfs_proto::{AttrChanges, Effect, ObjectOp, OpOutput, XattrChange};
 
 /// The attribute that holds the content type of a key.
@@ -34,14 +36,16 @@ pub(super) fn put(
     let (location, inode) = match own_root(batch, caller, op)? {
         Some(root) => (None, root),
         None => {
-            let location = paths::locate_creating(batch, caller, &op.path, op.bucket_depth)?;
+            let goal = Goal::new(Action::Create, &op.path, Subject::DirName);
+            let location = paths::locate_creating(batch, caller, goal, op.bucket_depth)?;
             match resolve::find(batch, location.parent, &location.name)?.map(|found| found.entry) {
                 Some(Entry::Dir { inode, .. }) => (Some(location), inode),
                 Some(Entry::Junction { .. }) => return reject(Reason::WrongShard),
                 Some(file) => return reject(Reason::NotDir { kind: file.kind() }),
                 None => {
+                    let rule = dirs::authorize(batch, caller, &location, tags::among(metadata))?;
                     check(wanted, false)?;
-                    let dir = paths::create_dir(batch, caller, &location, DirOrigin::Marker)?;
+                    let dir = paths::create_dir(batch, caller, &location, DirOrigin::Marker, rule)?;
                     if !metadata.0.is_empty() {
                         set_key(batch, caller, Some(location), dir.inode(), Some(metadata))?;
                     }
@@ -50,8 +54,16 @@ pub(super) fn put(
             }
         }
     };
+    let details = tags::requested(tags::among(metadata)).into();
+    require(
+        batch,
+        caller,
+        Action::Write,
+        location.as_ref(),
+        inode,
+        details,
+    )?;
     let dir = batch.dir(inode)?;
-    access::require(caller, &dir.attrs, WRITE)?;
     let is_empty = dir.stats.visible_entries() == 0 && dir.stats.junctions == 0;
     let exists = dir.origin == DirOrigin::Marker || dir.origin == DirOrigin::Plain && is_empty;
     check(wanted, exists)?;
@@ -68,24 +80,60 @@ pub(super) fn delete(
     let (location, inode) = match own_root(batch, caller, op)? {
         Some(root) => (None, root),
         None => {
-            let location = paths::locate_existing(batch, caller, &op.path, op.bucket_depth)?;
+            let goal = Goal::new(Action::Delete, &op.path, Subject::DirName);
+            let location = paths::locate_existing(batch, caller, op, goal.action, goal.name)?;
             let Some(location) = location else {
                 return Ok(OpOutput::UNCHANGED);
             };
             match resolve::find(batch, location.parent, &location.name)?.map(|found| found.entry) {
                 Some(Entry::Dir { inode, .. }) => (Some(location), inode),
                 Some(Entry::Junction { .. }) => return reject(Reason::WrongShard),
-                Some(Entry::File { .. }) | None => return Ok(OpOutput::UNCHANGED),
+                Some(Entry::File { .. }) | None => {
+                    goal.require(batch, caller, &location)?;
+                    return Ok(OpOutput::UNCHANGED);
+                }
             }
         }
     };
     if batch.dir(inode)?.origin == DirOrigin::Implicit {
+        access::require(
+            batch,
+            caller,
+            Action::Delete,
+            &location,
+            Subject::DirName,
+            Details::default(),
+        )?;
         return Ok(OpOutput::UNCHANGED);
     }
-    access::unlink_dir(batch, caller, location.as_ref(), inode)?;
+    let details = Details {
+        changes_dir: true,
+        ..Details::default()
+    };
+    require(
+        batch,
+        caller,
+        Action::Delete,
+        location.as_ref(),
+        inode,
+        details,
+    )?;
     let output = set_key(batch, caller, location, inode, None)?;
     prune::prune_upward(batch, caller.wall, inode)?;
     Ok(output)
+}
+
+fn require(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    action: Action,
+    location: Option<&EntryLocation>,
+    inode: Inode,
+    details: Details<'_>,
+) -> StepResult<()> {
+    let id = batch.dir(inode)?.attrs.id;
+    let dir = Entry::Dir { inode, id };
+    permission::authorize(batch, caller, action, location, &dir, details)
 }
 
 /// Returns the shard's root if the key names it.
@@ -98,7 +146,7 @@ fn own_root(
     if !resolve::is_own_root(batch, &op.path)? {
         return Ok(None);
     }
-    access::search_above(batch, caller)?;
+    access::look_up_root(batch, caller)?;
     Ok(Some(batch.header().root))
 }
 
@@ -135,7 +183,7 @@ fn set_key(
     {
         record.origin = DirOrigin::Plain;
     }
-    replace_metadata(batch, caller, &mut record.attrs, metadata)?;
+    replace_metadata(batch, caller, location.as_ref(), &mut record, metadata)?;
     let id = record.attrs.id;
     let is_changed = attrs::change_dir(batch, caller, location, inode, record)?;
     Ok(Entry::Dir { inode, id }.output(attrs::effect(is_changed)))
@@ -146,9 +194,13 @@ fn set_key(
 fn replace_metadata(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    attrs: &mut Attrs,
+    location: Option<&EntryLocation>,
+    record: &mut DirRecord,
     metadata: Option<&Xattrs>,
 ) -> StepResult<()> {
+    let own = record.inherited();
+    let subject = Subject::Dir(&own.permissions, &own.settings);
+    let attrs = &mut record.attrs;
     let mut old = blobs::xattrs(batch, attrs.xattrs)?;
     // `apply` keeps the hidden ones, and rejects a change that names them.
     old.0
@@ -169,15 +221,16 @@ fn replace_metadata(
     };
     // The right to delete the key includes its metadata.
     if let Some(metadata) = metadata
-        && let Err(denied) = authorize(caller, attrs, Kind::Dir, &changes)
+        && let Err(denied) = authorize(batch, caller, location, subject, attrs, &changes)
     {
         // A user who may write in a sticky directory may put its key again, which leaves its owner's
         // metadata. Clients add a content type by themselves.
         let is_bare = metadata.0.keys().all(|name| name == TYPE_XATTR);
-        return if is_bare { Ok(()) } else { Err(denied) };
+        let is_ignored = is_bare && matches!(denied, OpError::Rejected(_));
+        return if is_ignored { Ok(()) } else { Err(denied) };
     }
     // `apply` would keep the owner's ACL, which would then publish the caller's metadata.
-    if metadata.is_some() && needs_owner && !caller.user.owns(&*attrs) {
+    if metadata.is_some() && needs_owner && !caller.counts_as_owner(attrs) {
         return reject(Reason::NotOwner);
     }
     apply(batch, caller, attrs, Kind::Dir, &changes).map(drop)

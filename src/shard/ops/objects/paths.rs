@@ -5,6 +5,7 @@
 //! 2. A directory is replaced only if nothing but trash and implicit directories is below it. It
 //!    goes to the trash itself, so what was deleted in it can still be restored.
 
+use crate::ops::access::Goal;
 use crate::ops::{access, dirs, remove};
 use crate::schema::cross_shard::Blocker;
 use crate::schema::records::Entry;
@@ -13,9 +14,10 @@ use crate::state::caller::Caller;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{junctions, trash};
+use dfs_access::{Action, Rule, Subject};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, DirOrigin};
-use dfs_proto::AttrChanges;
+use dfs_proto::{AttrChanges, ObjectOp};
 
 /// Returns the location for the object at `path`, after creating its missing ancestors and removing
 /// a hidden directory that has its name.
@@ -25,7 +27,8 @@ pub(crate) fn target(
     path: &DfsPath,
     bucket_depth: u16,
 ) -> StepResult<EntryLocation> {
-    let location = locate_creating(batch, caller, path, bucket_depth)?;
+    let goal = Goal::new(Action::Create, path, Subject::Name);
+    let location = locate_creating(batch, caller, goal, bucket_depth)?;
     clear_hidden(batch, caller, &location)?;
     Ok(location)
 }
@@ -34,9 +37,10 @@ pub(crate) fn target(
 pub(super) fn locate_creating(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    path: &DfsPath,
+    goal: Goal<'_>,
     bucket_depth: u16,
 ) -> StepResult<EntryLocation> {
+    let path = goal.path;
     ensure_below_bucket(path, bucket_depth)?;
     let is_in_bucket =
         |reason| matches!(reason, Reason::NoSuchAncestor { depth } if depth > bucket_depth);
@@ -45,18 +49,23 @@ pub(super) fn locate_creating(
         located => return located,
     }
     resolve::walk_to_parent(batch, path, |batch, missing, _| {
-        create_dir(batch, caller, missing, DirOrigin::Implicit).map(|dir| dir.inode())
+        let rule = goal.require(batch, caller, missing)?;
+        create_dir(batch, caller, missing, DirOrigin::Implicit, rule).map(|dir| dir.inode())
     })?;
     access::target(batch, caller, path)
 }
 
-/// Like [`access::locate`], but returns `None` if no directory in the bucket holds the key.
+/// Like [`access::locate`], but returns `None` if no directory in the bucket holds the key. The
+/// caller must then have the right to take `action` on its `name`.
 pub(super) fn locate_existing(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    path: &DfsPath,
-    bucket_depth: u16,
+    op: &ObjectOp,
+    action: Action,
+    name: Subject<'_>,
 ) -> StepResult<Option<EntryLocation>> {
+    let path = &op.path;
+    let bucket_depth = op.bucket_depth;
     ensure_below_bucket(path, bucket_depth)?;
     let is_in_bucket = |reason| match reason {
         Reason::NoSuchAncestor { depth } | Reason::AncestorNotDir { depth, .. } => {
@@ -65,7 +74,15 @@ pub(super) fn locate_existing(
         _ => false,
     };
     match access::locate(batch, caller, path) {
-        Err(OpError::Rejected(why)) if is_in_bucket(why.reason) => Ok(None),
+        Err(OpError::Rejected(why)) if is_in_bucket(why.reason) => match access::unless_denied(
+            batch,
+            caller,
+            Goal::new(action, path, name),
+            OpError::Rejected(why),
+        ) {
+            OpError::Rejected(same) if same == why => Ok(None),
+            denial => Err(denial),
+        },
         located => located,
     }
 }
@@ -103,9 +120,10 @@ pub(super) fn create_dir(
     caller: &Caller<'_>,
     location: &EntryLocation,
     origin: DirOrigin,
+    rule: Option<Rule>,
 ) -> StepResult<Entry> {
     let mode = AttrChanges::mode(location.parent_permissions().mode | 0o755);
-    dirs::create(batch, caller, location, &mode, origin)
+    dirs::create(batch, caller, location, &mode, origin, rule)
 }
 
 /// Frees a name that a hidden directory has (rule 2). Rejects any other directory.
@@ -118,6 +136,15 @@ pub(crate) fn clear_hidden(
     let Some(found) = found.filter(|found| found.entry.file().is_none()) else {
         return Ok(());
     };
+    // S3 does not show the directory, so the right to create the object suffices.
+    access::require(
+        batch,
+        caller,
+        Action::Create,
+        location,
+        Subject::Name,
+        access::as_if_open(),
+    )?;
     if let Entry::Dir { inode, .. } = found.entry {
         let dir = batch.dir(inode)?;
         if !dir.stats.is_replaceable(dir.origin) || dir.version_stats().markers > 0 {
@@ -127,7 +154,6 @@ pub(crate) fn clear_hidden(
     if known_entries_in_shards(batch, &found.entry)? > 0 {
         return reject(Reason::IsDir);
     }
-    access::unlink(batch, caller, location, &found.entry)?;
     junctions::before_change(batch, &found.entry)?;
     let trash_ms = trash::keep_ms(batch, location, &found.entry)?;
     remove::discard(batch, caller, location, found, trash_ms).map(drop)

@@ -7,7 +7,6 @@ use crate::schema::reject::{StepResult, reject};
 use crate::schema::versioning::Bypass;
 use crate::state::caller::Caller;
 use crate::state::content::blobs;
-use crate::state::permission::{READ, WRITE};
 use crate::state::resolve::EntryLocation;
 use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
@@ -15,6 +14,7 @@ use crate::state::{attrs, leases, resolve, versions};
 use crate::versioning::chain::{ChainRow, VersionChain};
 use crate::versioning::{markers, object_lock, supersede, tree};
 use bytes::Bytes;
+use dfs_access::{Action, Details, Subject};
 use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{FileInfo, Kind, Precondition, SET_ID_BITS, VersionId};
 use dfs_proto::{AttrChanges, Effect, ExpiryState, ObjectOp, OpOutput, VersionStep, XattrChange};
@@ -39,7 +39,8 @@ pub(super) fn apply(
         VersionStep::Erase { .. } | VersionStep::Expire { .. } => Ok(OpOutput::UNCHANGED),
         _ => reject::<OpOutput>(reason),
     };
-    let Some(location) = &paths::locate_existing(batch, caller, &op.path, op.bucket_depth)? else {
+    let Some(location) = &paths::locate_existing(batch, caller, op, Action::Lookup, Subject::Name)?
+    else {
         return missing(Reason::NoSuchEntry);
     };
     let Some((row, chain)) = VersionChain::find(batch, location)? else {
@@ -47,7 +48,7 @@ pub(super) fn apply(
     };
     // Naming a version tests a guess of its ETag. In a versioned tree, listings show it anyway.
     if id.is_some() && location.versioned_tree().is_none() {
-        access::ensure_etag_visible(caller, row.entry())?;
+        access::ensure_etag_visible(batch, caller, location, row.entry())?;
     }
     chain.charge(batch)?;
     let Some(file) = chain.select(batch, id)? else {
@@ -79,7 +80,7 @@ pub(super) fn apply(
             retention,
             bypass_governance,
         } => {
-            let mut file = selected.lockable(caller)?;
+            let mut file = selected.lockable(batch, caller)?;
             object_lock::set_retention(
                 batch,
                 caller,
@@ -91,7 +92,7 @@ pub(super) fn apply(
             selected.store(batch, caller, file)
         }
         VersionStep::SetLegalHold(is_held) => {
-            let mut file = selected.lockable(caller)?;
+            let mut file = selected.lockable(batch, caller)?;
             object_lock::set_legal_hold(caller, location, &mut file, is_held)?;
             selected.store(batch, caller, file)
         }
@@ -112,11 +113,18 @@ pub(super) fn delete(
     match resolve::find(batch, location.parent, &location.name)? {
         Some(found) if found.entry.kind() == Kind::File => {
             access::unlink(batch, caller, location, &found.entry)?;
-            access::precondition(caller, wanted, Some(&found.entry))?;
+            access::precondition(batch, caller, location, wanted, Some(&found.entry))?;
         }
         None if wanted == Precondition::Any => match markers::find_at(batch, location)? {
             Some(marker) => access::unlink(batch, caller, location, &marker.row.entry)?,
-            None => access::write_parent(caller, location)?,
+            None => access::require(
+                batch,
+                caller,
+                Action::Delete,
+                location,
+                Subject::Name,
+                Details::default(),
+            )?,
         },
         Some(_) | None => return Ok(OpOutput::UNCHANGED),
     }
@@ -146,7 +154,7 @@ impl Selected<'_> {
 
     fn authorize_erasure(&self, batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<()> {
         if self.location.versioned_tree().is_some() {
-            access::write_parent(caller, self.location)?;
+            access::create(batch, caller, self.location, Kind::File)?;
             return access::erase(caller, self.location, &self.file);
         }
         access::unlink(batch, caller, self.location, self.row.entry())?;
@@ -175,7 +183,7 @@ impl Selected<'_> {
             latest: file.clone(),
             ..chain
         };
-        access::precondition(caller, wanted, Some(&alone.into_entry()))?;
+        access::precondition(batch, caller, location, wanted, Some(&alone.into_entry()))?;
         object_lock::ensure_erasable(batch, caller, location, &file, bypass_governance)?;
         let effect = Effect::RemovedVersion {
             is_marker: file.kind() == Kind::DeleteMarker,
@@ -198,7 +206,14 @@ impl Selected<'_> {
         }
         chain.erase(batch, &file)?;
         if is_latest {
-            reinstate(caller, &mut chain.latest, &file, is_versioned)?;
+            reinstate(
+                batch,
+                caller,
+                location,
+                &mut chain.latest,
+                &file,
+                is_versioned,
+            )?;
         }
         row.replace(batch, caller, location, chain)?;
         Ok(output)
@@ -261,10 +276,10 @@ impl Selected<'_> {
 
     /// Returns the version if the caller may lock it: the tree's owner may, and its own while that
     /// user may write in its directory.
-    fn lockable(&self, caller: &Caller<'_>) -> StepResult<FileInfo> {
+    fn lockable(&self, batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<FileInfo> {
         object_lock::ensure_enabled(self.location)?;
         if !tree::is_owner(caller, self.location) {
-            access::write_parent(caller, self.location)?;
+            access::create(batch, caller, self.location, Kind::File)?;
             if !caller.user.owns(&self.file.attrs) {
                 return reject(Reason::NotOwner);
             }
@@ -295,8 +310,17 @@ impl Selected<'_> {
         };
         let kind = file.kind();
         // As for a read, both modes must permit it.
-        access::require(caller, &self.chain.guard_of(batch, &file)?.attrs, WRITE)?;
-        attrs::authorize(caller, &file.attrs, kind, &changes)?;
+        let guard = self.chain.guard_of(batch, &file)?;
+        for version in [&guard, &file] {
+            attrs::authorize(
+                batch,
+                caller,
+                Some(self.location),
+                Subject::File(version),
+                &file.attrs,
+                &changes,
+            )?;
+        }
         if !is_absent && attrs::apply(batch, caller, &mut file.attrs, kind, &changes)? {
             self.give_up_xattrs(batch)?;
         }
@@ -375,7 +399,9 @@ impl Selected<'_> {
 
 /// Adjusts a version that becomes the latest again because its successor is `erased`.
 fn reinstate(
+    batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
+    location: &EntryLocation,
     file: &mut FileInfo,
     erased: &FileInfo,
     is_versioned: bool,
@@ -391,8 +417,16 @@ fn reinstate(
         // A former owner must not get the file back. The present one gets the content, as by a
         // restore, so the caller must be able to read it.
         if owner != (file.attrs.uid, file.attrs.gid) {
-            access::require(caller, &erased.attrs, READ)?;
-            access::require(caller, &file.attrs, READ)?;
+            for version in [erased, &*file] {
+                access::require(
+                    batch,
+                    caller,
+                    Action::Read,
+                    location,
+                    Subject::File(version),
+                    Details::default(),
+                )?;
+            }
             (file.attrs.uid, file.attrs.gid) = owner;
         }
     }

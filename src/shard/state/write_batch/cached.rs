@@ -7,6 +7,7 @@ use dfs_access::Ancestors;
 use dfs_core::types::{DirVersion, Inode, Policy, ShardTime, Timestamp, Uid, Versioning};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::Arc;
 
 /// The directories that a write batch has read. Boxed, so that spare capacity takes little memory.
 pub(super) type DirCache = HashMap<Inode, Box<CachedDir>, BuildHasherDefault<InodeHasher>>;
@@ -38,6 +39,8 @@ impl Hasher for InodeHasher {
 #[derive(Clone, Debug)]
 pub(crate) struct ResolvedDir {
     pub inode: Inode,
+    /// The path of the shard's root; empty for `/`.
+    pub prefix: Arc<str>,
     /// Its path below the shard's root, without a leading `/`; empty for that root.
     pub path: String,
     /// Its own policy, completed by those of all its ancestors up to `/`.
