@@ -3,8 +3,9 @@
 
 use crate::documents::{CannedAcl, DocumentKind, Documents, PublicAccessBlock};
 use crate::lifecycle::Lifecycle;
-use crate::policy::Policy;
+use crate::policy::{Allows, Policy};
 use crate::principal::User;
+use crate::settings::Ceilings;
 use dfs_core::types::Uid;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
@@ -62,6 +63,15 @@ impl Bucket {
     /// Returns its public access block; all false if it has none.
     pub fn block(&self) -> PublicAccessBlock {
         self.parsed.block
+    }
+
+    /// Returns the Allow statements that are in force below these ceilings.
+    pub(crate) fn allows(&self, ceilings: Ceilings) -> Allows {
+        if self.block().restrict_public_buckets || ceilings.forbids_public_access {
+            Allows::NotPublic
+        } else {
+            Allows::All
+        }
     }
 
     /// Returns its S3 ACL; `None`: private.

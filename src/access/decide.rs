@@ -12,6 +12,7 @@
 use crate::action::Action;
 use crate::bucket::Bucket;
 use crate::documents::{CannedAcl, DocumentKind, PublicObject};
+use crate::history::{HeldByAdmin, Superseded};
 use crate::policy::{Allows, Effect};
 use crate::principal::{Principal, Role, User};
 use crate::rights::{Check, Rights};
@@ -111,9 +112,17 @@ impl Decision<'_> {
             Action::ConfigureObjectLock if !is_admin && !self.principal.is_in_lock_group => {
                 (Rule::Administrator, AccessReason::NotInLockGroup)
             }
+            Action::ReleaseLegalHold if !is_admin && self.is_held_by_admin() => {
+                (Rule::Administrator, AccessReason::HeldByAdmin)
+            }
             _ => return Ok(()),
         };
         Err(Verdict::deny(rule, why))
+    }
+
+    fn is_held_by_admin(&self) -> bool {
+        let file = self.target.subject.file();
+        file.is_some_and(|file| file.attrs.extensions.contains::<HeldByAdmin>())
     }
 
     fn by_own_rights(&self) -> Check {
@@ -156,12 +165,8 @@ impl Decision<'_> {
             .flatten();
         let allows = if author.is_none() {
             Allows::None
-        } else if bucket.block().restrict_public_buckets
-            || self.target.ceilings().forbids_public_access
-        {
-            Allows::NotPublic
         } else {
-            Allows::All
+            bucket.allows(self.target.ceilings())
         };
         let query = PolicyQuery {
             principal: self.principal,
@@ -261,6 +266,21 @@ impl Decision<'_> {
     fn accepts_grants(&self) -> bool {
         matches!(self.principal.role, Role::User | Role::Anonymous)
             && !self.target.details.is_in_snapshot
+            && !self.reads_moved_version()
+    }
+
+    /// A grant on a key does not open what other users have written under another key.
+    fn reads_moved_version(&self) -> bool {
+        let (
+            Action::Read | Action::ReadVersion | Action::ReadTags,
+            Subject::OldVersion { file, .. },
+        ) = (self.action, self.target.subject)
+        else {
+            return false;
+        };
+        let is_author = self.principal.role == Role::User && self.principal.uid == file.author;
+        let record = file.attrs.extensions.get::<Superseded>();
+        !is_author && record.is_some_and(|it| it.has_moved(self.target.path))
     }
 
     fn is_grantee_of(&self, acl: CannedAcl) -> bool {

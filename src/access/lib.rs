@@ -12,17 +12,21 @@
 //! | `documents`, `settings` | what a directory stores for everything below it |
 //! | `bucket` | the parsed documents of a bucket, and their cache |
 //! | `target` | an entry, with what the walk to it has found |
+//! | `history` | what a version records so that later changes do not open it |
 //! | `verdict` | the answer, with the rule that gave it |
 //! | `rights` | what owners, modes and ACLs let a user do |
 //! | `statements` | what a bucket's policy says about an action |
 //! | `decide` | the order of all rules |
+//! | `moves` | the actions that a rename or link needs, because it changes the rules |
 
 mod acl;
 mod action;
 mod bucket;
 mod decide;
 mod documents;
+mod history;
 pub mod lifecycle;
+mod moves;
 mod permissions;
 pub mod policy;
 mod principal;
@@ -43,6 +47,8 @@ pub use decide::decide;
 pub use documents::{
     CannedAcl, Document, DocumentKind, Documents, PublicAccessBlock, PublicObject, TAGS_XATTR,
 };
+pub use history::{HeldByAdmin, Superseded, mode_within};
+pub use moves::MoveEnd;
 pub use permissions::{Permissions, READ, SEARCH, SET_GID, STICKY, WRITE};
 pub use principal::{Facts, HeaderFact, LocalUser, Principal, Role, User};
 pub use scope::{KeyActions, Scope};

@@ -34,6 +34,14 @@ impl Permissions {
         self.mode & 0o555 != 0o555 || entries.any(|entry| entry.rights & 0o5 != 0o5)
     }
 
+    /// Returns the rights that all users but the owner have.
+    pub(crate) fn rights_of_all(&self) -> u16 {
+        let entries = self.acl.iter().flat_map(Acl::entries);
+        entries.fold(self.mode & self.mode >> 3 & 0o7, |all, entry| {
+            all & entry.rights
+        })
+    }
+
     /// Returns whether they give a user all `wanted` rights, a union of [`READ`], [`WRITE`] and
     /// [`SEARCH`]. An administrator has all. This is only one step of [`decide`](crate::decide()).
     pub fn admit(&self, user: &User, wanted: u16) -> bool {

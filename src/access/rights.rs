@@ -2,12 +2,13 @@
 //! that of Linux. `decide` asks for the caller, and for the author of a rule that grants something.
 
 use crate::action::Action;
+use crate::history::Superseded;
 use crate::permissions::{Permissions, READ, SEARCH, STICKY, WRITE};
 use crate::principal::User;
 use crate::target::{Subject, Target};
 use crate::verdict::{Rule, Verdict};
 use dfs_core::error::{AccessReason, Reason, VersioningReason};
-use dfs_core::types::{Kind, PolicyAction, Uid};
+use dfs_core::types::{FileInfo, Kind, PolicyAction, Uid};
 
 /// The rule that allows an action, or the verdict that denies it.
 pub(crate) type Check = Result<Rule, Verdict>;
@@ -134,7 +135,10 @@ impl Rights<'_> {
     }
 
     fn erase(self) -> Check {
-        let Some(custodian) = self.target.ancestors.custodian else {
+        // A directory has no versions of its own.
+        let has_versions = !self.target.subject.is_dir() || self.target.details.is_recursive;
+        let custodian = self.target.ancestors.custodian;
+        let Some(custodian) = custodian.filter(|it| has_versions || self.is(*it)) else {
             // The owner of the directory could as well set its trash time to zero.
             self.unlink()?;
             return self.own_entry_or_parent(Reason::OnlyOwnerPurges);
@@ -195,9 +199,26 @@ impl Rights<'_> {
             Subject::File(file) => check(&(&file.attrs).into()),
             Subject::OldVersion { file, guard } => {
                 check(&(&guard.attrs).into())?;
-                check(&(&file.attrs).into())
+                let rule = check(&(&file.attrs).into())?;
+                self.pass_former_path(file).map(|()| rule)
             }
         }
+    }
+
+    /// Checks that the user could reach an old version where it was superseded.
+    fn pass_former_path(self, file: &FileInfo) -> Result<(), Verdict> {
+        let may_search = |dir: &Permissions| self.is(dir.uid) || dir.admit(self.user, SEARCH);
+        let record = file.attrs.extensions.get::<Superseded>();
+        if self.is(file.attrs.uid)
+            || record.is_none_or(|it| it.admits(self.target.path, may_search))
+        {
+            return Ok(());
+        }
+        let depth = self.depth();
+        Err(Verdict::deny(
+            Rule::Owner { depth },
+            AccessReason::VersionWasPrivate,
+        ))
     }
 
     fn own_entry(self, denial: Reason) -> Check {

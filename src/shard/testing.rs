@@ -396,10 +396,11 @@ pub fn admin() -> Principal {
     )
 }
 
-/// Returns a user whom a policy can name.
+/// Returns a user whom a policy can name, and who may configure Object Lock.
 pub fn named(name: &str, user: User) -> Principal {
     Principal {
         name: name.to_owned(),
+        is_in_lock_group: true,
         ..Principal::from(user)
     }
 }

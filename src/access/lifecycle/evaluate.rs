@@ -1,6 +1,7 @@
 //! Pure: says when a version or an upload is due. Runs and response headers both ask here.
 
 use super::document::{Conditions, Configuration, Rule, Status, Tag};
+use crate::policy::KeyMove;
 use dfs_core::error::Result;
 use dfs_core::types::{FileInfo, ImportedFrom, Timestamp, WallTime};
 
@@ -77,6 +78,19 @@ impl Lifecycle {
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(*earlier));
         prefixes
+    }
+
+    /// Returns whether a rule may expire an entry after a move that does not before. Adds to `steps`.
+    pub(crate) fn starts_expiring(&self, keys: KeyMove<'_>, steps: &mut u64) -> bool {
+        *steps += self.0.len() as u64;
+        self.0.iter().any(|(conditions, rule)| {
+            let prefix = conditions.prefix();
+            let may_cover =
+                |key: &str| key.starts_with(prefix) || keys.is_dir && prefix.starts_with(key);
+            (rule.expiration.is_some() || rule.noncurrent_version_expiration.is_some())
+                && keys.to.is_some_and(may_cover)
+                && !keys.from.is_some_and(|key| key.starts_with(prefix))
+        })
     }
 
     /// Returns whether a rule within one of the [`prefixes`](Self::prefixes) needs more than live keys.

@@ -110,6 +110,17 @@ impl Condition {
         }
     }
 
+    /// Returns false only if it treats the listings at and below two directories alike.
+    pub(super) fn may_tell_apart(&self, one: &str, other: &str, matcher: &mut Matcher<'_>) -> bool {
+        match (&self.key, &self.test) {
+            (Key::Prefix, Test::Text(patterns)) => {
+                matcher.may_start_matching(patterns, one, other, true)
+                    || matcher.may_start_matching(patterns, other, one, true)
+            }
+            (key, _) => matches!(key, Key::Prefix),
+        }
+    }
+
     pub(super) fn tests_existing_tags(&self) -> bool {
         matches!(self.key, Key::ExistingTag(_))
     }

@@ -2,9 +2,10 @@
 
 use super::json::{Json, Parsed, reject_rest};
 use super::pattern::Matcher;
-use super::request::{Request, Resource};
+use super::request::{KeyMove, Request, Resource};
 use super::statement::Statement;
 use dfs_core::error::{Error, Result};
+use dfs_core::types::PolicyAction;
 
 /// A valid bucket policy.
 pub struct Policy {
@@ -99,6 +100,54 @@ impl Policy {
             .filter(|(it, _)| allows == Allows::All || !it.is_public())
             .find(|(it, _)| it.applies(request, name, matcher))
             .map_or(Effect::Undecided, |(_, number)| Effect::Allow(number))
+    }
+
+    /// Returns the bits of the actions that an Allow may grant to someone only after a move.
+    pub(crate) fn granted_by(&self, keys: KeyMove<'_>, steps: &mut u64) -> u128 {
+        self.starts_applying(|it| !it.is_deny, keys, steps)
+    }
+
+    /// Returns the bits of the actions that a Deny may forbid to someone only before a move.
+    pub(crate) fn lifted_by(&self, keys: KeyMove<'_>, steps: &mut u64) -> u128 {
+        self.starts_applying(|it| it.is_deny, keys.reversed(), steps)
+    }
+
+    /// Returns whether a request without a signature can read an object under some condition.
+    pub fn may_publish(&self, key: &str, steps: &mut u64) -> bool {
+        let arriving = KeyMove {
+            from: None,
+            to: Some(key),
+            is_dir: false,
+        };
+        let granted = self.starts_applying(|it| !it.is_deny && it.concerns(None), arriving, steps);
+        granted & PolicyAction::GetObject.bit() != 0
+    }
+
+    fn starts_applying(
+        &self,
+        counts: fn(&Statement) -> bool,
+        keys: KeyMove<'_>,
+        steps: &mut u64,
+    ) -> u128 {
+        let name_of = |key| [&self.bucket, "/", key].concat();
+        let from = keys.from.map(name_of);
+        let to = keys.to.map(name_of);
+        let names = KeyMove {
+            from: from.as_deref(),
+            to: to.as_deref(),
+            ..keys
+        };
+        let mut matcher = Matcher::new(None);
+        let mut bits = 0;
+        for statement in self.statements.iter().filter(|it| counts(it)) {
+            bits |= statement.starts_applying(keys, names, &mut matcher);
+            if !matcher.charge(1) {
+                bits = u128::MAX;
+                break;
+            }
+        }
+        *steps += matcher.steps();
+        bits
     }
 
     /// Returns whether an Allow is for everyone, and not limited to given users or small networks.

@@ -16,4 +16,5 @@ mod statement;
 mod tests;
 
 pub use evaluate::{Allows, Effect, Policy};
+pub(crate) use request::KeyMove;
 pub use request::{Actions, Fact, NamedUser, Request, Resource, Values};

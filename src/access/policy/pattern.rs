@@ -49,6 +49,30 @@ impl Pattern {
     pub(super) fn is_fixed(&self) -> bool {
         self.0.iter().all(|token| matches!(token, Token::Text(_)))
     }
+
+    fn has_variables(&self) -> bool {
+        self.0
+            .iter()
+            .any(|token| matches!(token, Token::UserName | Token::UserId))
+    }
+
+    /// Returns how many components of a text decide whether it matches, if the only wildcard is a final
+    /// `*`. The value of a variable has no `/`.
+    fn deciding_components(&self) -> Option<usize> {
+        let mut slashes = 0;
+        for (at, token) in self.0.iter().enumerate() {
+            match token {
+                Token::Text(text) => slashes += text.matches('/').count(),
+                Token::UserName | Token::UserId => {}
+                Token::AnyText if at + 1 == self.0.len() => {}
+                Token::AnyText | Token::OneChar => return None,
+            }
+        }
+        match &self.0[..] {
+            [.., Token::Text(last), Token::AnyText] if last.ends_with('/') => Some(slashes),
+            _ => Some(slashes + 1),
+        }
+    }
 }
 
 fn variable(name: &str) -> Parsed<Token> {
@@ -143,6 +167,56 @@ impl<'a> Matcher<'a> {
     /// Returns true only if every text with this prefix matches.
     pub(super) fn matches_all(&mut self, pattern: &Pattern, prefix: &str) -> bool {
         matches!(pattern.0.last(), Some(Token::AnyText)) && self.matches(pattern, prefix)
+    }
+
+    /// Returns true only if a text matches for every user; with `is_dir`, every text with that prefix.
+    /// The matcher must have no user, as for the next two functions.
+    pub(super) fn must_match(&mut self, pattern: &Pattern, text: &str, is_dir: bool) -> bool {
+        if is_dir {
+            self.matches_all(pattern, text)
+        } else {
+            self.matches(pattern, text)
+        }
+    }
+
+    /// Returns false only if a text matches for no user; with `is_dir`, no text with that prefix.
+    pub(super) fn may_match(&mut self, pattern: &Pattern, text: &str, is_dir: bool) -> bool {
+        self.charge(pattern.0.len());
+        match pattern.0.first() {
+            _ if !pattern.has_variables() && is_dir => self.matches_some(pattern, text),
+            _ if !pattern.has_variables() => self.matches(pattern, text),
+            Some(Token::Text(start)) => {
+                text.starts_with(start) || is_dir && start.starts_with(text)
+            }
+            _ => true,
+        }
+    }
+
+    /// Returns false only if, for every user, all that matches at `to` would also match at `from`.
+    pub(super) fn may_start_matching(
+        &mut self,
+        patterns: &[Pattern],
+        from: &str,
+        to: &str,
+        is_dir: bool,
+    ) -> bool {
+        if patterns.iter().any(|it| self.must_match(it, from, is_dir)) {
+            return false;
+        }
+        let common = from.bytes().zip(to.bytes()).take_while(|(a, b)| a == b);
+        let common_dirs = common.filter(|(byte, _)| *byte == b'/').count();
+        self.charge(from.len() / BYTES_PER_STEP);
+        let is_alike = |pattern: &Pattern| match &pattern.0[..] {
+            [Token::Text(start), Token::AnyText, Token::Text(end)] => {
+                is_dir && from.starts_with(start) && !end.contains('/')
+            }
+            _ => pattern
+                .deciding_components()
+                .is_some_and(|count| count <= common_dirs),
+        };
+        patterns
+            .iter()
+            .any(|it| self.may_match(it, to, is_dir) && !is_alike(it))
     }
 
     /// Returns `None` for a wildcard, and for a variable if there is no user.

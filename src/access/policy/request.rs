@@ -53,6 +53,25 @@ pub enum Resource<'a> {
     AnyKeyBelow(&'a str),
 }
 
+/// The keys of an entry before and after a move. `None`: it is outside the bucket.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyMove<'a> {
+    pub from: Option<&'a str>,
+    pub to: Option<&'a str>,
+    /// The keys end in `/`, and stand for all that start with them.
+    pub is_dir: bool,
+}
+
+impl KeyMove<'_> {
+    pub fn reversed(self) -> Self {
+        KeyMove {
+            from: self.to,
+            to: self.from,
+            ..self
+        }
+    }
+}
+
 /// A value of a request that may not be at hand.
 #[derive(Clone, Copy, Default)]
 pub enum Fact<T> {

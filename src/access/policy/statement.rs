@@ -3,7 +3,7 @@
 use super::condition::Condition;
 use super::json::{Fields, Json, Parsed, reject_rest};
 use super::pattern::{Matcher, Pattern};
-use super::request::{NamedUser, Request, Resource};
+use super::request::{KeyMove, NamedUser, Request, Resource};
 use dfs_core::types::{PolicyAction, Uid};
 
 pub(super) struct Statement {
@@ -85,7 +85,42 @@ impl Statement {
                 .all(|it| it.holds(request, self.is_deny, matcher))
     }
 
-    fn concerns(&self, user: Option<NamedUser<'_>>) -> bool {
+    /// Returns the bits of the actions for which it may apply to an entry after a move but not before,
+    /// for any user and under any condition. `names` are the `keys` with the bucket in front.
+    pub(super) fn starts_applying(
+        &self,
+        keys: KeyMove<'_>,
+        names: KeyMove<'_>,
+        matcher: &mut Matcher<'_>,
+    ) -> u128 {
+        let Some(to) = names.to else {
+            return 0;
+        };
+        let patterns = &self.resources;
+        let is_dir = keys.is_dir;
+        let on_objects = match (names.from, self.excludes_resources) {
+            (Some(from), false) => matcher.may_start_matching(patterns, from, to, is_dir),
+            (Some(from), true) => matcher.may_start_matching(patterns, to, from, is_dir),
+            (None, false) => patterns.iter().any(|it| matcher.may_match(it, to, is_dir)),
+            (None, true) => !patterns.iter().any(|it| matcher.must_match(it, to, is_dir)),
+        };
+        let on_listings = is_dir
+            && keys.from.zip(keys.to).is_none_or(|(from, to)| {
+                self.conditions
+                    .iter()
+                    .any(|it| it.may_tell_apart(from, to, matcher))
+            });
+        let mut bits = 0;
+        if on_objects {
+            bits |= PolicyAction::OBJECT_BITS;
+        }
+        if on_listings {
+            bits |= PolicyAction::ListBucket.bit() | PolicyAction::ListBucketVersions.bit();
+        }
+        self.actions & bits
+    }
+
+    pub(super) fn concerns(&self, user: Option<NamedUser<'_>>) -> bool {
         let is_user = |principal: &Principal| match principal {
             Principal::Everyone => true,
             Principal::Name(name) => user.is_some_and(|user| user.name == name),

@@ -1,4 +1,5 @@
 //! Tests of [`decide`](crate::decide()), by topic.
 
 mod fixtures;
+mod moves;
 mod order;

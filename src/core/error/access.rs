@@ -31,6 +31,16 @@ pub enum AccessReason {
     NotInLockGroup,
     /// No lifecycle rules are in force at the path, or they cannot take this action.
     NoLifecycleRules,
+    /// The user could not reach the old version where it was superseded.
+    VersionWasPrivate,
+    /// The version that would become current is one that the user may not read.
+    WouldReopenVersion,
+    /// An administrator has set the legal hold.
+    HeldByAdmin,
+    /// The rules at the new name could open a file that the user may not read.
+    MoveWouldOpen,
+    /// The directory has bucket documents, and would get another parent.
+    OnlyAdminMovesBuckets,
 }
 
 impl AccessReason {
@@ -54,6 +64,11 @@ impl AccessReason {
                 "only administrators and the group object-lock may configure Object Lock"
             }
             Self::NoLifecycleRules => "no lifecycle rules are in force here",
+            Self::VersionWasPrivate => "the version was replaced while the file was private",
+            Self::WouldReopenVersion => "a version that you may not read would become current",
+            Self::HeldByAdmin => "an administrator has set the legal hold",
+            Self::MoveWouldOpen => "the new name could open a file that you may not read",
+            Self::OnlyAdminMovesBuckets => "a bucket with settings must stay in its directory",
         };
         format!("permission denied ({why})")
     }
@@ -67,6 +82,9 @@ impl AccessReason {
             Self::PublicAccessForbidden | Self::SnapshotsForbidden | Self::OnlyAdmin => {
                 "ask an administrator"
             }
+            Self::VersionWasPrivate | Self::MoveWouldOpen => "ask the file's owner",
+            Self::WouldReopenVersion => "erase the older versions first, or ask the file's owner",
+            Self::HeldByAdmin | Self::OnlyAdminMovesBuckets => "ask an administrator",
             Self::PublicAccessBlocked => "change the public access block first",
             Self::NotInLockGroup => {
                 "ask an administrator to run `dfs group add object-lock` and `dfs user set USER --add-group object-lock`"

@@ -38,8 +38,8 @@ pub enum VersioningReason {
     SetByAncestor,
     /// The date is in the past, or more than `RETENTION_MS_MAX` ahead.
     InvalidRetention,
-    /// `EXDEV`: the rename would enter or leave a versioned tree, replace versions, or take those of
-    /// another user to another directory.
+    /// `EXDEV`: the rename would enter or leave a versioned tree, replace versions, take those of
+    /// another user to another directory, or gain rights under the rules of a bucket.
     MustCopy,
     /// `ENOTEMPTY`: the directory cannot go to the trash, because it would take versions along.
     HasVersions,
@@ -48,6 +48,8 @@ pub enum VersioningReason {
     TooManyVersions,
     /// The operation needs a version with content.
     IsDeleteMarker,
+    /// Of two nested default retentions, one would be longer and the other in the stricter mode.
+    DefaultsConflict,
 }
 
 impl VersioningReason {
@@ -74,6 +76,7 @@ impl VersioningReason {
             V::NoObjectLock
             | V::ObjectLockIsPermanent
             | V::SetByAncestor
+            | V::DefaultsConflict
             | V::MustCopy
             | V::NameHasVersions => Code::Conflict,
             V::InvalidRetention => Code::Usage,
@@ -115,7 +118,7 @@ impl VersioningReason {
             V::InvalidRetention => "a retention must end in the future, within 100 years",
             V::MustCopy => {
                 "a rename cannot enter or leave a versioned tree, replace versions, move those of \
-                 another user, or separate hard links"
+                 another user, separate hard links, or gain rights under a bucket's rules"
             }
             V::HasVersions => "the directory holds versions or delete markers",
             V::NameHasVersions => "the name has a delete marker without a version",
@@ -123,6 +126,10 @@ impl VersioningReason {
                 return format!("too many versions (the limit is {HISTORY_VERSIONS_MAX})");
             }
             V::IsDeleteMarker => "the version is a delete marker",
+            V::DefaultsConflict => {
+                "a directory above or below it has another default retention, and neither is at \
+                 least as strict in both mode and duration"
+            }
         };
         text.to_owned()
     }
@@ -157,6 +164,7 @@ impl VersioningReason {
             V::NameHasVersions => "erase the marker first with `dfs rm --purge`",
             V::TooManyVersions => "erase some with `dfs rm --version`, or with a lifecycle rule",
             V::IsDeleteMarker => "`dfs versions` shows the versions with content",
+            V::DefaultsConflict => "use the same mode for both; `dfs policy get` shows each",
         }
     }
 }

@@ -22,19 +22,18 @@ pub enum Versioning {
 
 impl Versioning {
     /// Returns the state in a directory, from its own setting and the state in its parent. The
-    /// parent's applies unless the directory's is at least as strict; a default retention must be so
-    /// in both its mode and its duration.
+    /// stricter one applies, and the directory's own if neither is.
     pub fn inherited(own: Option<Versioning>, parent: Option<Versioning>) -> Option<Versioning> {
         use Versioning::{Enabled, Locked, Suspended};
-        let is_stricter = match (own, parent) {
+        let keeps_own = match (own, parent) {
             (_, None) | (Some(_), Some(Suspended)) => true,
             (Some(Locked(_)), Some(Enabled | Locked(None))) => true,
             (Some(Locked(Some(own))), Some(Locked(Some(parent)))) => {
-                own.mode >= parent.mode && own.duration_ms >= parent.duration_ms
+                own.covers(parent) || !parent.covers(own)
             }
             _ => false,
         };
-        if is_stricter { own } else { parent }
+        if keeps_own { own } else { parent }
     }
 
     /// Returns whether versions can have retentions and legal holds.
@@ -62,6 +61,15 @@ pub struct DefaultRetention {
 }
 
 impl DefaultRetention {
+    /// Returns whether neither of two defaults is at least as strict in both mode and duration.
+    pub fn conflicts_with(self, other: DefaultRetention) -> bool {
+        !self.covers(other) && !other.covers(self)
+    }
+
+    fn covers(self, other: DefaultRetention) -> bool {
+        self.mode >= other.mode && self.duration_ms >= other.duration_ms
+    }
+
     /// Returns whether the duration is in range.
     pub fn is_valid(self) -> bool {
         (1..=RETENTION_MS_MAX).contains(&self.duration_ms)

@@ -204,6 +204,13 @@ pub fn describe_change(
     if let (None, Some(warning)) = (was_uncoded, is_uncoded) {
         action = format!("{action}; {warning}");
     }
+    if set
+        .versioning
+        .and_then(Versioning::default_retention)
+        .is_some()
+    {
+        action += "; a subdirectory keeps a default retention that is longer or in a stricter mode";
+    }
     let starts_versioning = set.versioning.is_some() && !is_versioned(policies);
     if locks {
         action += "; Object Lock can never be turned off";

@@ -6,7 +6,6 @@ mod division;
 mod embedded;
 mod storage_policy;
 mod validate;
-mod versioning;
 
 use crate::caller::{Caller, Cancellation, cancelled};
 use crate::chunk::confirm::referenced_chunks;
@@ -68,7 +67,6 @@ impl Meta {
         ensure_leader(&shard)?;
         buckets::admit_bucket_changes(caller, &mutation.ops)?;
         validate_mutation(&mutation)?;
-        self.admit_object_lock(caller, &mutation.ops)?;
         if mutation.ops.iter().any(changes_storage) {
             Box::pin(self.admit_storage_changes(caller, &mutation)).await?;
         }

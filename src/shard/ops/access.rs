@@ -18,14 +18,12 @@ use crate::state::precondition;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
-use crate::versioning::tree;
+use crate::versioning::{rights, tree};
 use dfs_access::policy::Values;
 use dfs_access::{Action, Details, Rule, Subject, Target, User};
-use dfs_core::error::{Reason, Result, VersioningReason};
+use dfs_core::error::{Reason, Result};
 use dfs_core::limits::DEPTH_MAX;
-use dfs_core::types::{
-    DfsPath, ETag, FileInfo, Kind, Precondition, RecursiveStats, Timestamp, Uid,
-};
+use dfs_core::types::{DfsPath, ETag, Kind, Precondition, RecursiveStats, Timestamp, Uid};
 use dfs_proto::{Effect, EntryRef, OpOutput};
 
 pub(crate) use crate::state::permission::require;
@@ -293,9 +291,7 @@ pub(crate) fn purge(
     entry: &Entry,
 ) -> StepResult<()> {
     if location.versioned_tree().is_some() && entry.file().is_some() {
-        // A user who creates a removed name again owns the entry, but not the earlier versions.
-        let may = tree::may_erase_all(batch, caller, location, entry)?;
-        return ensure(caller, may, VersioningReason::OnlyOwnerErases.into());
+        return rights::ensure_may_erase_all(batch, caller, location, entry);
     }
     let location = Some(location);
     authorize(
@@ -306,16 +302,6 @@ pub(crate) fn purge(
         entry,
         Details::default(),
     )
-}
-
-/// Rejects unless the caller may erase one version in a versioned tree.
-pub(crate) fn erase(
-    caller: &Caller<'_>,
-    location: &EntryLocation,
-    file: &FileInfo,
-) -> StepResult<()> {
-    let may = tree::may_erase(caller, location, file);
-    ensure(caller, may, VersioningReason::OnlyOwnerErases.into())
 }
 
 /// Returns the newest deletion of a name that the caller has removed or owns. Skips those of other

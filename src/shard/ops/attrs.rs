@@ -93,11 +93,8 @@ pub(crate) fn set_policy(
     };
     policy.versioning = record.settings.policy.versioning;
     if let Some(wanted) = set.versioning {
-        let above = match &location {
-            Some(location) => location.settings().versioning,
-            None => resolve::inherited_policy(batch.parent_link()?.as_ref()).versioning,
-        };
-        policy.versioning = tree::next_setting(above, policy.versioning, wanted)?;
+        (policy.versioning, record.settings.custodian) =
+            tree::configure(batch, caller, location.as_ref(), &found.entry, wanted)?;
     }
     // A redundancy restricts which nodes may stop or leave, so it concerns the whole cluster.
     if policy.redundancy != record.settings.policy.redundancy && !caller.user.admin {
@@ -167,6 +164,9 @@ pub(crate) fn change_dir(
     }
     if (before.origin, record.origin) == (DirOrigin::Implicit, DirOrigin::Implicit) {
         record.origin = DirOrigin::Plain;
+    }
+    if record.attrs.uid != before.attrs.uid && record.settings.custodian.is_some() {
+        record.settings.custodian = Some(record.attrs.uid);
     }
     let old_xattrs = before.attrs.xattrs;
     if before.inherited() != record.inherited() {

@@ -7,8 +7,9 @@ use crate::state::caller::Caller;
 use crate::state::permission;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
+use crate::versioning::gains::GainCheck;
 use dfs_access::{Action, Details, Subject};
-use dfs_core::error::Reason;
+use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::limits::LINKS_MAX;
 use dfs_core::types::{DfsPath, FileInfo, Kind, Precondition, SET_ID_BITS, VersionHistory};
 use dfs_proto::{Effect, OpOutput};
@@ -30,6 +31,16 @@ pub(crate) fn link(
         source.versioned_tree().is_some() || file.attrs.extensions.contains::<VersionHistory>();
     if is_versioned || file.links() >= LINKS_MAX || !may_link(batch, caller, &source, file)? {
         return reject(Reason::CannotLink);
+    }
+    let gains = GainCheck { caller, from, to };
+    let checked = gains
+        .leave(batch, &source, &found.entry)
+        .and_then(|()| gains.enter(batch, &target, &found.entry));
+    match checked {
+        Err(OpError::Rejected(why)) if why.reason == VersioningReason::MustCopy.into() => {
+            return reject(Reason::CannotLink);
+        }
+        checked => checked?,
     }
     links::add_name(batch, caller, &source, &found.entry, target.name)?;
     access::output(batch, caller, &source, &found.entry, Effect::Changed)

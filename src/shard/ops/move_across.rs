@@ -184,7 +184,13 @@ fn validate_end(
         let (location, present) = validate_target(batch, caller, kind, rename.to, rename.replace)?;
         let occupant = present.as_ref().map(|found| &found.entry);
         rename
-            .check_target(batch, caller, &location, kind, occupant)
+            .check_target(
+                batch,
+                caller,
+                &location,
+                incoming.ok_or(OUTDATED)?,
+                occupant,
+            )
             .map_err(OpError::at_target)?;
         return Ok((location, present));
     }

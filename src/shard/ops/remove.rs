@@ -13,7 +13,8 @@ use crate::state::trash::StoredDeletion;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, junctions, resolve, trash};
 use crate::versioning::chain::VersionChain;
-use crate::versioning::{markers, object_lock, supersede, tree};
+use crate::versioning::{markers, object_lock, rights, supersede, tree};
+use dfs_access::{Action, Subject, mode_within};
 use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{DfsPath, Kind, Precondition};
 use dfs_proto::{Effect, OpOutput, Removal};
@@ -53,8 +54,17 @@ pub(crate) fn remove(
             checked => checked?,
         },
         (Kind::Dir, Removal::Tree) => {
-            if let Err(denial) = access::remove_tree(batch, caller, &location, &found.entry, purge)
-            {
+            let may_remove = access::remove_tree(batch, caller, &location, &found.entry, purge)
+                .and_then(|()| {
+                    tree::ensure_may_remove(
+                        batch,
+                        caller,
+                        path.as_str(),
+                        location.ancestors(),
+                        &found.entry,
+                    )
+                });
+            if let Err(denial) = may_remove {
                 // The client would go on entry by entry, and remove all but the locked files.
                 object_lock::ensure_none_in(batch, caller.wall, &found.entry)?;
                 return Err(denial);
@@ -223,16 +233,26 @@ fn erase_markers(
         return Ok(None);
     }
     for marker in &markers {
-        access::erase(caller, location, marker).or(reject(Reason::NotOwnerOrRemover))?;
+        let verdict = rights::implied(
+            batch,
+            caller,
+            Action::Erase,
+            location,
+            Subject::File(marker),
+        )?;
+        match verdict.denial.filter(|_| caller.checked) {
+            Some(why) if rights::is_forbidden(verdict) => return reject(why),
+            Some(_) => return reject(Reason::NotOwnerOrRemover),
+            None => {}
+        }
     }
     chain.erase_markers(batch, markers.len())?;
     // A marker may have replaced a version with a stricter mode.
     let attrs = &mut chain.latest.attrs;
     if let Some(marker) = markers.iter().find(|it| it.attrs.id == attrs.id) {
-        attrs.mode &= marker.attrs.mode;
+        attrs.mode = mode_within(attrs, &marker.attrs);
     }
-    chain.latest.attrs.ctime = caller.wall;
-    chain.latest.attr_changes += 1;
+    rights::reinstate(batch, caller, location, &mut chain.latest, &markers[0])?;
     let output = access::output(
         batch,
         caller,

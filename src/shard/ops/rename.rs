@@ -70,7 +70,7 @@ pub(crate) fn rename(
         replace,
         changes_parent,
     )
-    .and_then(|()| versioning.check_target(batch, caller, &target, moved.entry.kind(), occupant))
+    .and_then(|()| versioning.check_target(batch, caller, &target, &moved.entry, occupant))
     .map_err(OpError::at_target)?;
     path_limits::ensure_entry_fits(batch, &moved.entry, from, to)?;
     if let (Replacement::Exchange, Some(other)) = (replace, &existing) {

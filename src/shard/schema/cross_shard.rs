@@ -5,7 +5,7 @@
 use crate::schema::payload::ChildJunction;
 use crate::schema::records::ParentLink;
 use dfs_core::codec;
-use dfs_core::error::Reason;
+use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::limits::PARTICIPANTS_MAX;
 use dfs_core::types::{Extension, FileId, GroupId, Inode, TxnId};
 use dfs_proto::{OpResult, Rejection};
@@ -49,6 +49,8 @@ pub enum Blocker {
     Snapshots,
     /// A locked version, which must keep its path.
     LockedVersions,
+    /// A default retention, with which the new one of an ancestor conflicts.
+    DefaultRetention,
 }
 
 impl Blocker {
@@ -59,6 +61,9 @@ impl Blocker {
             Reason::LockedBelow => Some(Blocker::Locks),
             Reason::HasSnapshots => Some(Blocker::Snapshots),
             Reason::Versioning(why) if why.is_retained() => Some(Blocker::LockedVersions),
+            Reason::Versioning(VersioningReason::DefaultsConflict) => {
+                Some(Blocker::DefaultRetention)
+            }
             _ => None,
         }
     }

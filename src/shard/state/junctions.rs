@@ -54,6 +54,7 @@ pub(crate) fn require_empty(batch: &mut WriteBatch<'_>, shard: GroupId) -> StepR
             return reject(VersioningReason::HasVersions);
         }
         Some(&Blocker::Entries(entries)) => return reject(Reason::NotEmpty { entries }),
+        Some(Blocker::DefaultRetention) => return reject(VersioningReason::DefaultsConflict),
         Some(Blocker::Locks) => return reject(Reason::LockedBelow),
         Some(Blocker::Snapshots) => return reject(Reason::HasSnapshots),
     }

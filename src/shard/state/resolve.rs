@@ -101,12 +101,7 @@ impl EntryLocation {
         dir.inode = inode;
         dir.depth += 1;
         dir.policy = record.settings.policy.or(&dir.policy);
-        dir.versioned = VersionedTree::of(
-            dir.versioned,
-            record.settings.policy.versioning,
-            record.attrs.uid,
-            dir.depth,
-        );
+        dir.versioned = VersionedTree::of(dir.versioned, &dir.ancestors, &record.settings);
         dir.ancestors
             .enter(Permissions::from(&record.attrs), &record.settings);
         if record.settings.quota.is_set() {
@@ -258,8 +253,7 @@ pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
     let mut ancestors = Ancestors::default();
     let mut versioned = None;
     for dir in above.iter().map(|step| &step.within).chain([&own]) {
-        let setting = dir.settings.policy.versioning;
-        versioned = VersionedTree::of(versioned, setting, dir.permissions.uid, ancestors.count);
+        versioned = VersionedTree::of(versioned, &ancestors, &dir.settings);
         ancestors.enter(dir.permissions.clone(), &dir.settings);
     }
     Ok(Arc::new(ResolvedDir {

@@ -75,6 +75,7 @@ pub(super) fn freeze(
     if loses_path {
         object_lock::ensure_none_below(batch, wall, root)?;
     }
+    tree::ensure_can_inherit(batch, reattachment)?;
     if reattachment.to.is_none() && home::is_protected(batch)? {
         return reject(Reason::HasSnapshots);
     }

@@ -24,6 +24,7 @@ use crate::txn::lookup::{self, Lookup, ShardLookup};
 use crate::txn::merge;
 use crate::txn::range_read::{RangeAnswer, RangeRead};
 use crate::txn::snapshot::{self, SnapshotState};
+use crate::versioning::renames;
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::MOVED_NAMES_MAX;
@@ -266,7 +267,8 @@ pub fn respond(
             reattachment,
             is_purge,
         } => {
-            access::reattachment(batch, &user, &reattachment, is_purge).map(|()| Response::Accepts)
+            access::reattachment(batch, &user, &reattachment, is_purge)?;
+            renames::check_root(batch, &user, &reattachment).map(|()| Response::Accepts)
         }
         Query::MergeTree {
             txn,

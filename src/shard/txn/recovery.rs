@@ -166,10 +166,14 @@ fn relink(
     if to.as_ref().is_some_and(|to| to.range_step().is_none()) {
         range_rows::become_directory(batch)?;
         // In `lost+found`, its old versions would otherwise expire, even the locked ones.
-        let versioning = batch.uncharged(resolve::root_dir)?.policy.versioning;
+        let dir = batch.uncharged(resolve::root_dir)?;
+        let versioning = dir.policy.versioning;
         let above = resolve::inherited_policy(to.as_ref()).versioning;
         if Versioning::inherited(versioning, above) != above {
-            range_rows::edit_root(batch, |root| root.settings.policy.versioning = versioning)?;
+            range_rows::edit_root(batch, |root| {
+                root.settings.policy.versioning = versioning;
+                root.settings.custodian = dir.ancestors.custodian;
+            })?;
         }
     }
     let frozen = Frozen {
@@ -304,6 +308,8 @@ fn place_moved(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, entry: &Entry) -
             .policy
             .versioning
             .get_or_insert(Versioning::Enabled);
+        // The custodian of the tree that it was in is unknown.
+        record.settings.custodian.get_or_insert(caller.user.uid);
         let stamp = changelog::record(batch, caller, id, &location, LoggedChange::Attributes);
         entries::update_dir(batch, stamp, inode, record)?;
     }

@@ -12,6 +12,7 @@ use crate::state::trash::StoredDeletion;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, checksum, entries, leases, resolve, versions};
 use crate::versioning::markers;
+use dfs_access::mode_within;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{FileInfo, FileVersion, Inode, Kind, VersionHistory, VersionId};
 use dfs_store::KeyspaceRead;
@@ -168,8 +169,40 @@ impl VersionChain {
 
     /// Erases one of several versions. The caller has checked that it is not locked.
     pub fn erase(&mut self, batch: &mut WriteBatch<'_>, file: &FileInfo) -> Result<()> {
+        let next = self.numbers().take_while(|it| *it > file.version).last();
+        let next = next.map(|number| self.read(batch, number)).transpose()?;
+        // The predecessor of a guard becomes the guard, and must keep closed what that has closed.
+        if next.is_none_or(|next| next.attrs.id != file.attrs.id) {
+            self.narrow_before(batch, file, 1)?;
+        }
         self.latest = versions::erase(batch, self.inode, self.old_versions, &self.latest, file)?;
         self.old_versions -= 1;
+        Ok(())
+    }
+
+    /// Takes the rights that `guard` does not give from the modes of up to `count` versions of its file
+    /// before it.
+    pub fn narrow_before(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        guard: &FileInfo,
+        count: usize,
+    ) -> Result<()> {
+        for number in self
+            .numbers()
+            .skip_while(|it| *it >= guard.version)
+            .take(count)
+        {
+            let mut file = self.read(batch, number)?;
+            if file.attrs.id != guard.attrs.id {
+                break;
+            }
+            let mode = mode_within(&file.attrs, &guard.attrs);
+            if mode != file.attrs.mode {
+                file.attrs.mode = mode;
+                versions::replace_old(batch, self.inode, file)?;
+            }
+        }
         Ok(())
     }
 

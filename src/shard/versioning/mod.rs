@@ -8,18 +8,24 @@
 //! 3. A locked version is not erased, and keeps its path. So it is never in the trash, and
 //!    maintenance need not look for it. `dfs fsck` verifies that, and debug builds assert it
 //!    wherever a version is dropped.
-//! 4. Outside versioned trees, no function here charges the work budget.
+//! 4. An old version gets no reader by the erasure of a newer one, unless the caller may read it.
 //!
 //! - `chain`: reads and changes the versions of one name, in either kind of row.
 //! - `markers`: stores marker rows.
 //! - `supersede`: adds a version or a delete marker.
 //! - `object_lock`: sets and checks retentions and legal holds.
 //! - `renames`: what may be renamed.
-//! - `tree`: the setting, the owner and the totals of a tree.
+//! - `gains`: the rights that a rename or link needs where the rules of a bucket differ.
+//! - `rights`: who may erase a version, or make it current again.
+//! - `tree`: the setting and the totals of a tree, and who may remove it.
+//! - `walk`: visits all below a directory, in bounded work.
 
 pub(crate) mod chain;
+pub(crate) mod gains;
 pub(crate) mod markers;
 pub(crate) mod object_lock;
 pub(crate) mod renames;
+pub(crate) mod rights;
 pub(crate) mod supersede;
 pub(crate) mod tree;
+mod walk;

@@ -10,11 +10,14 @@ use crate::schema::reject::{StepResult, reject};
 use crate::schema::versioning::VersionStats;
 use crate::state::caller::Caller;
 use crate::state::junctions;
+use crate::state::permission::require;
 use crate::state::resolve::EntryLocation;
 use crate::state::subtree::DirRow;
 use crate::state::write_batch::WriteBatch;
 use crate::versioning::chain::VersionChain;
 use crate::versioning::tree;
+use dfs_access::policy::{Fact, Values};
+use dfs_access::{Action, Details, HeldByAdmin, Subject};
 use dfs_core::error::{Result, VersioningReason};
 use dfs_core::limits::RETENTION_MS_MAX;
 use dfs_core::types::{FileInfo, Inode, LegalHold, Retention, RetentionMode, ShardTime, Timestamp};
@@ -25,6 +28,9 @@ use dfs_store::KeyspaceRead;
 const SEARCH_RECORDS_MAX: u64 = 20_000;
 /// The year 9000 in seconds since 1970. Every interface can show an earlier date.
 const UNTIL_SECONDS_MAX: i64 = 221_845_392_000;
+/// The time that may pass between a client's choice of a date and its request, clock errors included.
+/// A signature of S3 is valid for as long.
+const REQUEST_AGE_MS_MAX: u64 = 900_000;
 
 /// Returns why a version cannot be erased at this time, if it is locked.
 fn lock_of(file: &FileInfo, wall: Timestamp, time: ShardTime) -> Option<VersioningReason> {
@@ -81,7 +87,7 @@ pub(crate) fn ensure_unlocked(
 
 /// Like [`ensure_unlocked`], for a caller who may ask to bypass governance mode.
 pub(crate) fn ensure_erasable(
-    batch: &WriteBatch<'_>,
+    batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: &EntryLocation,
     file: &FileInfo,
@@ -94,7 +100,7 @@ pub(crate) fn ensure_erasable(
 }
 
 fn ensure_retention_can_end(
-    batch: &WriteBatch<'_>,
+    batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: &EntryLocation,
     file: &FileInfo,
@@ -105,7 +111,17 @@ fn ensure_retention_can_end(
         .is_some_and(|it| it.mode == RetentionMode::Governance);
     match active_retention(file, caller.wall, batch.header().time) {
         None => Ok(()),
-        Some(_) if bypass_governance && is_governance => ensure_tree_owner(caller, location),
+        Some(_) if bypass_governance && is_governance => {
+            let action = Action::BypassGovernance;
+            require(
+                batch,
+                caller,
+                action,
+                location,
+                Subject::File(file),
+                Details::default(),
+            )
+        }
         Some(why) => reject(why),
     }
 }
@@ -183,7 +199,7 @@ pub(crate) fn ensure_none_below(
 
 /// Gives a new version the lock that its writer asks for, or else the default retention.
 pub(crate) fn lock_new_version(
-    batch: &WriteBatch<'_>,
+    batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: &EntryLocation,
     file: &mut FileInfo,
@@ -197,23 +213,61 @@ pub(crate) fn lock_new_version(
         until: caller.wall.plus_ms(default.duration_ms),
         duration_ms: default.duration_ms,
     });
-    if let Some((own, default)) = lock.retention.zip(default)
-        && (own.mode < default.mode || own.duration_ms < default.duration_ms)
-    {
-        ensure_tree_owner(caller, location)?;
+    let mut retention = lock.retention;
+    let mut is_weaker = false;
+    if let Some((own, default)) = retention.as_mut().zip(default) {
+        // A client that asks for the default's duration has counted it from an earlier moment.
+        let slack_ms = REQUEST_AGE_MS_MAX.min(default.duration_ms / 10);
+        if (default.duration_ms - slack_ms..default.duration_ms).contains(&own.duration_ms) {
+            own.duration_ms = default.duration_ms;
+            own.until = own.until.max(default.until);
+        }
+        is_weaker = own.mode < default.mode || own.duration_ms < default.duration_ms;
     }
-    if let Some(new) = lock.retention.or(default) {
+    let details = requesting(caller, lock.retention, lock.legal_hold.then_some(true));
+    let actions = [
+        retention.map(|_| Action::SetRetention),
+        lock.legal_hold.then_some(Action::SetLegalHold),
+        is_weaker.then_some(Action::BypassGovernance),
+    ];
+    for action in actions.into_iter().flatten() {
+        require(batch, caller, action, location, Subject::Name, details)?;
+    }
+    if let Some(new) = retention.or(default) {
         file.attrs.extensions.set(&start(batch, new)?);
     }
     if lock.legal_hold {
-        file.attrs.extensions.set(&LegalHold);
+        set_legal_hold(caller, file, true);
     }
     Ok(())
 }
 
+/// Returns what the conditions of a policy see of a request for a lock.
+pub(crate) fn requesting(
+    caller: &Caller<'_>,
+    retention: Option<NewRetention>,
+    legal_hold: Option<bool>,
+) -> Details<'static> {
+    let retention = retention.map(|new| {
+        // A client could otherwise hide a long duration behind an early date.
+        let duration_ms = new
+            .duration_ms
+            .min(RETENTION_MS_MAX)
+            .checked_sub(REQUEST_AGE_MS_MAX);
+        let until = duration_ms.map_or(new.until, |ms| new.until.max(caller.wall.plus_ms(ms)));
+        (new.mode, until)
+    });
+    let values = Values {
+        retention: retention.map_or(Fact::Absent, Fact::Known),
+        legal_hold: legal_hold.map_or(Fact::Absent, Fact::Known),
+        ..Values::default()
+    };
+    values.into()
+}
+
 /// Applies `VersionStep::SetRetention` to a version.
 pub(crate) fn set_retention(
-    batch: &WriteBatch<'_>,
+    batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: &EntryLocation,
     file: &mut FileInfo,
@@ -237,19 +291,18 @@ pub(crate) fn set_retention(
     Ok(())
 }
 
-/// Applies `VersionStep::SetLegalHold` to a version. A hold also binds the version's owner.
-pub(crate) fn set_legal_hold(
-    caller: &Caller<'_>,
-    location: &EntryLocation,
-    file: &mut FileInfo,
-    is_held: bool,
-) -> StepResult<()> {
-    if is_held {
-        file.attrs.extensions.set(&LegalHold);
-    } else if file.attrs.extensions.take::<LegalHold>().is_some() {
-        ensure_tree_owner(caller, location)?;
+/// Sets or releases the legal hold of a version, for a caller who may.
+pub(crate) fn set_legal_hold(caller: &Caller<'_>, file: &mut FileInfo, is_held: bool) {
+    let fields = &mut file.attrs.extensions;
+    if !is_held {
+        fields.take::<LegalHold>();
+        fields.take::<HeldByAdmin>();
+        return;
     }
-    Ok(())
+    fields.set(&LegalHold);
+    if caller.actor().admin {
+        fields.set(&HeldByAdmin);
+    }
 }
 
 /// Rejects a location without Object Lock.
@@ -271,12 +324,4 @@ fn start(batch: &WriteBatch<'_>, new: NewRetention) -> StepResult<Retention> {
         until: new.until,
         elapses: batch.header().time.plus_ms(new.duration_ms),
     })
-}
-
-fn ensure_tree_owner(caller: &Caller<'_>, location: &EntryLocation) -> StepResult<()> {
-    if tree::is_owner(caller, location) {
-        Ok(())
-    } else {
-        reject(VersioningReason::OnlyTreeOwner)
-    }
 }

@@ -5,11 +5,13 @@ use crate::schema::links::clear_links;
 use crate::schema::records::OldVersion;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
+use crate::state::permission::STEPS_PER_UNIT;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, versions};
 use crate::versioning::chain::{ChainRow, VersionChain};
-use crate::versioning::{markers, object_lock, tree};
+use crate::versioning::{markers, object_lock, rights};
+use dfs_access::Superseded;
 use dfs_core::error::{Result, VersioningReason};
 use dfs_core::limits::HISTORY_VERSIONS_MAX;
 use dfs_core::types::{
@@ -67,26 +69,19 @@ pub(crate) fn push(
     };
     let is_removal =
         chain.latest.kind() == Kind::DeleteMarker && previous.latest.kind() != Kind::DeleteMarker;
-    let mut old = OldVersion {
-        file: previous.latest,
-        superseded: batch.header().time,
-        unseen: new.is_blind,
-    };
-    old.file.attrs.extensions.take::<VersionHistory>();
-    clear_links(&mut old.file);
-    versions::pass_on_gaps(previous.old_versions, &mut old.file, &mut chain.latest);
-    versions::put_old(batch, inode, &old);
-    chain.old_versions = previous.old_versions + 1;
+    append(batch, location, previous, &mut chain, new.is_blind)?;
 
     // That version may have expired while the file was in `lost+found`.
     if let Some(null) = history.null.filter(|_| new.is_null)
         && let Some(OldVersion { file: replaced, .. }) = versions::find(batch, inode, null)?
-        && (replaced.author == caller.user.uid || tree::may_erase(caller, location, &replaced))
+        && rights::may_withdraw(batch, caller, location, &replaced)?
     {
         object_lock::ensure_unlocked(batch, caller.wall, &replaced)?;
         chain.erase(batch, &replaced)?;
     }
-    if let Some(discarded) = discarded(batch, caller, &chain)? {
+    if let Some(discarded) = discarded(batch, caller, &chain)?
+        && rights::may_withdraw(batch, caller, location, &discarded)?
+    {
         chain.erase(batch, &discarded)?;
     }
     let count = chain.old_versions;
@@ -105,6 +100,40 @@ pub(crate) fn push(
     Ok(chain)
 }
 
+/// Stores the latest of the `previous` versions as an old one of `chain`.
+fn append(
+    batch: &mut WriteBatch<'_>,
+    location: &EntryLocation,
+    previous: VersionChain,
+    chain: &mut VersionChain,
+    unseen: bool,
+) -> Result<()> {
+    let kinds = [previous.latest.kind(), chain.latest.kind()];
+    let has_content = kinds[0] != Kind::DeleteMarker;
+    // Another kind does not inherit the mode that has guarded the old versions.
+    if kinds[0] != kinds[1] && !kinds.contains(&Kind::DeleteMarker) {
+        previous.narrow_before(batch, &previous.latest, usize::MAX)?;
+    }
+    let mut old = OldVersion {
+        file: previous.latest,
+        superseded: batch.header().time,
+        unseen,
+    };
+    if has_content {
+        let path = &location.absolute_path();
+        let mut steps = 0;
+        let record = Superseded::at(path, location.ancestors(), &mut steps);
+        batch.charge(steps / STEPS_PER_UNIT)?;
+        old.file.attrs.extensions.set(&record);
+    }
+    old.file.attrs.extensions.take::<VersionHistory>();
+    clear_links(&mut old.file);
+    versions::pass_on_gaps(previous.old_versions, &mut old.file, &mut chain.latest);
+    versions::put_old(batch, chain.inode, &old);
+    chain.old_versions = previous.old_versions + 1;
+    Ok(())
+}
+
 /// Returns the old version that a mount's write asks to drop, if it may.
 fn discarded(
     batch: &WriteBatch<'_>,
@@ -120,7 +149,7 @@ fn discarded(
         let now = caller.wall.wall_time();
         let then = file.committed().wall_time();
         let is_recent = now.0.saturating_sub(then.0) < DISCARD_AGE_MS_MAX;
-        let is_own = file.etag() == etag && file.author == caller.user.uid;
+        let is_own = file.etag() == etag && file.author == caller.user.author();
         let lives_on = file.content == Content::Empty || file.generation() == new.generation();
         let is_unlocked = object_lock::ensure_unlocked(batch, caller.wall, file).is_ok();
         is_own && is_recent && lives_on && !unseen && is_unlocked
@@ -172,7 +201,7 @@ pub(crate) fn add_marker(
         version,
         incarnation: batch.header().incarnation,
         attr_changes: 0,
-        author: caller.user.uid,
+        author: caller.user.author(),
         rewritten: None,
         size: 0,
         content_hash: None,

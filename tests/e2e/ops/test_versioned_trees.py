@@ -130,20 +130,23 @@ def test_rm_r_leaves_markers_and_undelete_r_erases_them(cluster, v):
     assert kinds(cluster, f"{v}/d/e/f") == ["file", "delete_marker"]
 
 
-def test_a_purge_that_walks_erases_markers_but_nothing_beside_a_lock(cluster, v):
+@pytest.mark.parametrize("is_split", [False, True])
+def test_a_purge_that_walks_erases_markers_but_nothing_beside_a_lock(cluster, v, is_split):
     user = cluster.login("mover")
     cluster.dfs("policy", "set", v, "--object-lock", "-y")
     cluster.dfs("chmod", "777", v)
     cluster.dfs(*user, "mkdir", f"{v}/d")
     cluster.api("PUT", f"/v1/dirs{v}/d/foreign?mode=777")
-    for name in ["held", "free", "gone", "foreign/gone"]:
+    for name in ["foreign/held", "free", "gone", "foreign/gone"]:
         put(cluster, f"{v}/d/{name}", user=user)
     cluster.dfs("rm", f"{v}/d/gone", f"{v}/d/foreign/gone")
-    cluster.dfs("retention", "hold", f"{v}/d/held")
+    cluster.dfs("retention", "hold", f"{v}/d/foreign/held")
+    if is_split:
+        cluster.dfs("shard", "split", f"{v}/d/foreign")
     for identity in ([], user):
         assert_retained(cluster, *identity, "rm", "-r", "--purge", f"{v}/d")
-    assert names(cluster, f"{v}/d") == ["foreign", "free", "held"]
-    cluster.dfs("retention", "release", f"{v}/d/held")
+    assert names(cluster, f"{v}/d") == ["foreign", "free"]
+    cluster.dfs("retention", "release", f"{v}/d/foreign/held")
     cluster.dfs(*user, "rm", "-r", "--purge", f"{v}/d")
     assert names(cluster, v) == []
 

@@ -216,16 +216,17 @@ def test_the_http_api_obeys_a_deny_at_the_root_of_the_bucket(cluster, owner):
 
 def test_a_rename_gains_no_access_to_old_versions(cluster, bob, private, shared):
     for bucket, name in [(shared, "unread"), (shared, "kept"), (private, "current")]:
-        cluster.s3(0, bob).put_object(Bucket=bucket, Key=f"{name}-a")
-        move = {"from": f"/s3/{bucket}/{name}-a", "to": f"/s3/{bucket}/moved"}
-        assert cluster.api("POST", "/v1/rename", move, key=bob).status == 403
-        headers = {"x-amz-rename-source": f"{name}-a"}
-        for key, status in [(f"{BOB}/gained", 403), (f"{name}-b", 200)]:
-            response = cluster.raw("PUT", f"/{bucket}/{key}?renameObject", headers=headers, key=bob)
-            assert response.status == status, (name, key)
+        s3, source = cluster.s3(0, bob), f"{name}-a"
+        for body in (b"old", b"new"):
+            s3.put_object(Bucket=bucket, Key=source, Body=body)
+        # Under the same rules the history moves along. Under others, only a copy arrives.
+        for key, version in [(f"{name}-b", 2), (f"{BOB}/gained-{name}", 1)]:
+            s3.rename_object(Bucket=bucket, Key=key, RenameSource=source)
+            assert cluster.json("stat", f"/s3/{bucket}/{key}")["version"] == version, key
+            source = key
 
 
-def test_a_rename_in_a_versioned_bucket_needs_the_right_to_erase(cluster, owner, bob):
+def test_a_rename_takes_no_history_to_a_lifecycle_rule(cluster, owner, bob):
     s3, bucket = cluster.s3(0, owner), cluster.bucket(owner)
     s3.put_object(Bucket=bucket, Key="a")
     actions = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"]
@@ -235,7 +236,11 @@ def test_a_rename_in_a_versioned_bucket_needs_the_right_to_erase(cluster, owner,
     rename = cluster.s3(0, bob).rename_object
     rename(Bucket=bucket, Key="b", RenameSource="a")
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
-    assert error_of(rename, Bucket=bucket, Key="c", RenameSource="b") == DENIED
+    expiry = {"Status": "Enabled", "Prefix": "tmp-", "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [expiry]})
+    rename(Bucket=bucket, Key="c", RenameSource="b")
+    rename(Bucket=bucket, Key="tmp-c", RenameSource="c")
+    assert [it["Key"] for it in s3.list_object_versions(Bucket=bucket)["Versions"]] == ["c", "tmp-c"]
 
 
 def test_a_condition_on_the_acl_covers_one_in_the_body(cluster, owner, shared):

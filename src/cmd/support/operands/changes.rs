@@ -7,7 +7,7 @@ use crate::support::context::Context;
 use crate::support::operands::implicit::restore_implicit;
 use crate::support::operands::items::{Items, record_end, show_changed};
 use crate::support::operands::locks::name_lock_below;
-use crate::support::operands::retained::name_retained_below;
+use crate::support::operands::retained::{find_retained_below, name_retained_below};
 use dfs_client::{ChangeReport, Client, CopyRename, OpIds, needs_walk};
 use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
 use dfs_core::limits::BATCH_ITEMS_MAX;
@@ -209,6 +209,12 @@ impl<'a> Sender<'a> {
                     ..
                 },
             ) if needs_walk(&error) => {
+                // The shard has looked for locked versions, but not in its child shards.
+                if *purge
+                    && let Ok(Some(locked)) = find_retained_below(self.cx, self.client, path).await
+                {
+                    return Err(locked);
+                }
                 let json = self.cx.json();
                 let on_failure = move |error: &Error| report(error, json);
                 let removed = fs.remove_by_entry(path, *purge, ids, &on_failure).await?;

@@ -179,7 +179,10 @@ pub(super) fn known_entries_in_shards(
     // A shard that has refused its freeze for another operation may have no entries.
     let entries = blockers.map(|blocker| match *blocker {
         Blocker::Entries(entries) => entries.max(1),
-        Blocker::Locks | Blocker::Snapshots | Blocker::LockedVersions => 1,
+        Blocker::Locks
+        | Blocker::Snapshots
+        | Blocker::LockedVersions
+        | Blocker::DefaultRetention => 1,
     });
     Ok(entries.max().unwrap_or(0))
 }

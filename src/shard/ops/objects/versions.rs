@@ -10,9 +10,9 @@ use crate::state::content::blobs;
 use crate::state::resolve::EntryLocation;
 use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, leases, resolve, versions};
+use crate::state::{attrs, leases, permission, resolve, versions};
 use crate::versioning::chain::{ChainRow, VersionChain};
-use crate::versioning::{markers, object_lock, supersede, tree};
+use crate::versioning::{markers, object_lock, rights, supersede, tree};
 use bytes::Bytes;
 use dfs_access::{Action, Details, Subject};
 use dfs_core::error::{Reason, VersioningReason};
@@ -44,14 +44,19 @@ pub(super) fn apply(
         return missing(Reason::NoSuchEntry);
     };
     let Some((row, chain)) = VersionChain::find(batch, location)? else {
+        ensure_may_miss(batch, caller, location, step)?;
         return missing(Reason::NoSuchEntry);
     };
     // Naming a version tests a guess of its ETag. In a versioned tree, listings show it anyway.
-    if id.is_some() && location.versioned_tree().is_none() {
+    if id.is_some()
+        && location.versioned_tree().is_none()
+        && !is_granted_erasure(batch, caller, location)?
+    {
         access::ensure_etag_visible(batch, caller, location, row.entry())?;
     }
     chain.charge(batch)?;
     let Some(file) = chain.select(batch, id)? else {
+        ensure_may_miss(batch, caller, location, step)?;
         return missing(Reason::NoSuchVersion {
             current: chain.latest.version,
         });
@@ -80,7 +85,8 @@ pub(super) fn apply(
             retention,
             bypass_governance,
         } => {
-            let mut file = selected.lockable(batch, caller)?;
+            let details = object_lock::requesting(caller, retention, None);
+            let mut file = selected.lockable(batch, caller, Action::SetRetention, details)?;
             object_lock::set_retention(
                 batch,
                 caller,
@@ -91,16 +97,42 @@ pub(super) fn apply(
             )?;
             selected.store(batch, caller, file)
         }
-        VersionStep::SetLegalHold(is_held) => {
-            let mut file = selected.lockable(batch, caller)?;
-            object_lock::set_legal_hold(caller, location, &mut file, is_held)?;
-            selected.store(batch, caller, file)
-        }
+        VersionStep::SetLegalHold(is_held) => selected.set_legal_hold(batch, caller, is_held),
         VersionStep::SetXattr {
             ref name,
             ref value,
         } => selected.set_xattr(batch, caller, name, value.clone()),
     }
+}
+
+/// Erasing a version that does not exist succeeds, but not for a caller who could erase none.
+fn ensure_may_miss(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    step: &VersionStep,
+) -> StepResult<()> {
+    let mut ask = |action| rights::implied(batch, caller, action, location, Subject::Name);
+    if let VersionStep::Erase { .. } = step {
+        let verdict = ask(Action::Erase)?;
+        // A writer may erase its own versions, and repeat that request.
+        if rights::is_forbidden(verdict) || !ask(Action::Delete)?.is_allowed() {
+            permission::enforce(caller, verdict)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether an Allow lets the caller erase versions, and so name them.
+fn is_granted_erasure(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+) -> StepResult<bool> {
+    let verdict = rights::implied(batch, caller, Action::Erase, location, Subject::Name)?;
+    Ok(verdict
+        .result()
+        .is_ok_and(|rule| rule.granting_bucket().is_some()))
 }
 
 /// Adds a delete marker to a key, unless its name belongs to something that is no object.
@@ -153,12 +185,23 @@ impl Selected<'_> {
     }
 
     fn authorize_erasure(&self, batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<()> {
-        if self.location.versioned_tree().is_some() {
-            access::create(batch, caller, self.location, Kind::File)?;
-            return access::erase(caller, self.location, &self.file);
+        let location = self.location;
+        let mut verdict = rights::implied(
+            batch,
+            caller,
+            Action::Erase,
+            location,
+            Subject::File(&self.file),
+        )?;
+        // Without versioning, all versions belong to the owner of the current one.
+        if location.versioned_tree().is_none()
+            && !self.is_latest()
+            && !rights::is_forbidden(verdict)
+        {
+            let current = Subject::File(&self.chain.latest);
+            verdict = rights::implied(batch, caller, Action::Erase, location, current)?;
         }
-        access::unlink(batch, caller, self.location, self.row.entry())?;
-        access::purge(batch, caller, self.location, self.row.entry())
+        permission::enforce(caller, verdict).map(drop)
     }
 
     /// Erases the version, for a caller who has the permission. Rejects it if it is locked.
@@ -206,14 +249,8 @@ impl Selected<'_> {
         }
         chain.erase(batch, &file)?;
         if is_latest {
-            reinstate(
-                batch,
-                caller,
-                location,
-                &mut chain.latest,
-                &file,
-                is_versioned,
-            )?;
+            rights::reinstate(batch, caller, location, &mut chain.latest, &file)?;
+            chain.latest.attrs.mode &= !SET_ID_BITS;
         }
         row.replace(batch, caller, location, chain)?;
         Ok(output)
@@ -274,17 +311,41 @@ impl Selected<'_> {
         }
     }
 
-    /// Returns the version if the caller may lock it: the tree's owner may, and its own while that
-    /// user may write in its directory.
-    fn lockable(&self, batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<FileInfo> {
+    /// Returns the version if the caller may change its lock.
+    fn lockable(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        caller: &Caller<'_>,
+        action: Action,
+        details: Details<'_>,
+    ) -> StepResult<FileInfo> {
         object_lock::ensure_enabled(self.location)?;
-        if !tree::is_owner(caller, self.location) {
-            access::create(batch, caller, self.location, Kind::File)?;
-            if !caller.user.owns(&self.file.attrs) {
-                return reject(Reason::NotOwner);
-            }
-        }
+        access::require(
+            batch,
+            caller,
+            action,
+            self.location,
+            Subject::File(&self.file),
+            details,
+        )?;
         self.with_content()
+    }
+
+    fn set_legal_hold(
+        self,
+        batch: &mut WriteBatch<'_>,
+        caller: &Caller<'_>,
+        is_held: bool,
+    ) -> StepResult<OpOutput> {
+        let action = if !is_held && self.file.has_legal_hold() {
+            Action::ReleaseLegalHold
+        } else {
+            Action::SetLegalHold
+        };
+        let details = object_lock::requesting(caller, None, Some(is_held));
+        let mut file = self.lockable(batch, caller, action, details)?;
+        object_lock::set_legal_hold(caller, &mut file, is_held);
+        self.store(batch, caller, file)
     }
 
     fn set_xattr(
@@ -309,18 +370,20 @@ impl Selected<'_> {
             ..AttrChanges::default()
         };
         let kind = file.kind();
-        // As for a read, both modes must permit it.
-        let guard = self.chain.guard_of(batch, &file)?;
-        for version in [&guard, &file] {
-            attrs::authorize(
-                batch,
-                caller,
-                Some(self.location),
-                Subject::File(version),
-                &file.attrs,
-                &changes,
-            )?;
-        }
+        let guard = &self.chain.guard_of(batch, &file)?;
+        let subject = if self.is_latest() {
+            Subject::File(&file)
+        } else {
+            Subject::OldVersion { file: &file, guard }
+        };
+        attrs::authorize(
+            batch,
+            caller,
+            Some(self.location),
+            subject,
+            &file.attrs,
+            &changes,
+        )?;
         if !is_absent && attrs::apply(batch, caller, &mut file.attrs, kind, &changes)? {
             self.give_up_xattrs(batch)?;
         }
@@ -395,47 +458,4 @@ impl Selected<'_> {
             effect: Effect::Changed,
         })
     }
-}
-
-/// Adjusts a version that becomes the latest again because its successor is `erased`.
-fn reinstate(
-    batch: &mut WriteBatch<'_>,
-    caller: &Caller<'_>,
-    location: &EntryLocation,
-    file: &mut FileInfo,
-    erased: &FileInfo,
-    is_versioned: bool,
-) -> StepResult<()> {
-    let owner = (erased.attrs.uid, erased.attrs.gid);
-    // In a versioned tree each version keeps its owner, who decides whether it is erased.
-    if !is_versioned {
-        // Only a regular file may become current again. A symlink has mode 0777, which would let
-        // all users read the older versions.
-        if file.kind() != Kind::File {
-            return reject(Reason::NotRegularFile { kind: file.kind() });
-        }
-        // A former owner must not get the file back. The present one gets the content, as by a
-        // restore, so the caller must be able to read it.
-        if owner != (file.attrs.uid, file.attrs.gid) {
-            for version in [erased, &*file] {
-                access::require(
-                    batch,
-                    caller,
-                    Action::Read,
-                    location,
-                    Subject::File(version),
-                    Details::default(),
-                )?;
-            }
-            (file.attrs.uid, file.attrs.gid) = owner;
-        }
-    }
-    if file.kind() == Kind::File && (file.attrs.id, file.attrs.uid) == (erased.attrs.id, owner.0) {
-        // To read an old version, both modes must permit it.
-        file.attrs.mode &= erased.attrs.mode;
-    }
-    file.attrs.mode &= !SET_ID_BITS;
-    file.attrs.ctime = caller.wall;
-    file.attr_changes += 1;
-    Ok(())
 }

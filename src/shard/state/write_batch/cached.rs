@@ -3,8 +3,8 @@
 use crate::schema::quotas::DirQuota;
 use crate::schema::records::{DirRecord, Newest, Reach};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
-use dfs_access::Ancestors;
-use dfs_core::types::{DirVersion, Inode, Policy, ShardTime, Timestamp, Uid, Versioning};
+use dfs_access::{Ancestors, DirSettings};
+use dfs_core::types::{DirVersion, Inode, Policy, ShardTime, Timestamp, Versioning};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
@@ -61,32 +61,18 @@ pub(crate) struct VersionedTree {
     pub state: Versioning,
     /// Number of components of its absolute path.
     pub depth: usize,
-    /// Its owner; with Object Lock, that of the highest directory that has it.
-    pub owner: Uid,
 }
 
 impl VersionedTree {
-    /// Returns the tree of the directory at `depth`, given that of its parent.
-    pub fn of(
-        above: Option<Self>,
-        own: Option<Versioning>,
-        owner: Uid,
-        depth: usize,
-    ) -> Option<Self> {
-        let state = Versioning::inherited(own, above.map(|tree| tree.state))?;
-        Some(match above {
-            Some(tree) if tree.state == state => tree,
-            Some(tree) if tree.state.has_object_lock() => VersionedTree {
-                state,
-                depth,
-                ..tree
-            },
-            _ => VersionedTree {
-                state,
-                depth,
-                owner,
-            },
-        })
+    /// Returns the tree of a directory, given that of its parent. Another state or another custodian
+    /// starts a new one.
+    pub fn of(above: Option<Self>, ancestors: &Ancestors, own: &DirSettings) -> Option<Self> {
+        let state = Versioning::inherited(own.policy.versioning, above.map(|tree| tree.state))?;
+        let keeps_custodian =
+            own.policy.versioning.is_none() || own.custodian == ancestors.custodian;
+        let same = above.filter(|tree| tree.state == state && keeps_custodian);
+        let depth = same.map_or(ancestors.count, |tree| tree.depth);
+        Some(VersionedTree { state, depth })
     }
 }
 

@@ -279,6 +279,7 @@ fn step_encoding_is_stable() {
         Blocker::Locks,
         Blocker::Snapshots,
         Blocker::LockedVersions,
+        Blocker::DefaultRetention,
     ];
     golden_variants("blockers", blockers);
     golden_variants("decisions", vec![Decision::Abort, COMMIT]);

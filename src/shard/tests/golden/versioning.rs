@@ -71,6 +71,7 @@ fn reasons() -> Vec<VersioningReason> {
         V::NameHasVersions,
         V::TooManyVersions,
         V::IsDeleteMarker,
+        V::DefaultsConflict,
     ]
 }
 

@@ -40,11 +40,11 @@ pub struct Version {
     author: User,
     pub retention: Option<Retention>,
     pub is_held: bool,
+    is_held_by_admin: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Dir {
-    owner: User,
     /// It is not implicit.
     pub is_key: bool,
 }
@@ -138,13 +138,8 @@ impl Model {
         self.user == owner || self.user == User::Admin
     }
 
-    fn owns_parent(&self, key: &str) -> bool {
-        self.acts_as(parent(key).map_or(User::Ann, |dir| self.dirs[dir].owner))
-    }
-
-    fn may_erase(&self, key: &str, version: &Version) -> bool {
+    fn may_erase(&self, version: &Version) -> bool {
         self.acts_as(User::Ann)
-            || self.owns_parent(key)
             || self.acts_as(version.owner)
             || version.content.is_none() && self.acts_as(version.author)
     }
@@ -218,11 +213,7 @@ impl Model {
 
     fn mkdir(&mut self, key: &str, is_key: bool) {
         self.require(self.file(key).is_none(), Rule::Namespace);
-        let owner = self.user;
-        self.dirs
-            .entry(key.into())
-            .or_insert(Dir { owner, is_key })
-            .is_key = is_key;
+        self.dirs.insert(key.into(), Dir { is_key });
     }
 
     fn push(&mut self, key: &str, content: Option<Vec<Extent>>, is_null: bool) {
@@ -242,11 +233,12 @@ impl Model {
             author: self.user,
             retention: None,
             is_held: false,
+            is_held_by_admin: false,
         };
         let mut versions = self.names.remove(key).unwrap_or_default();
         versions.retain_mut(|old| {
             let is_replaced = is_null && std::mem::take(&mut old.is_null);
-            !is_replaced || old.author != self.user && !self.may_erase(key, old)
+            !is_replaced || old.author != self.user && !self.may_erase(old)
         });
         versions.insert(0, new);
         self.names.insert(key.into(), versions);
@@ -288,7 +280,9 @@ impl Model {
         let default = default.map(|it| self.start(it, self.clock_error));
         let retention = term.map(|it| self.start(it, 0)).or(default);
         self.push(key, Some(content), self.state == Versioning::Suspended);
+        let is_admin = self.user == User::Admin;
         let new = self.version_mut(key, 0);
+        new.is_held_by_admin = is_held && is_admin;
         new.retention = retention;
         new.is_held = is_held;
         new
@@ -327,7 +321,7 @@ impl Model {
 
     fn purge(&mut self, key: &str) {
         // The comparison lets only the administrator purge a directory.
-        let may = self.versions(key).iter().all(|it| self.may_erase(key, it));
+        let may = self.versions(key).iter().all(|it| self.may_erase(it));
         self.require(may, Rule::Permission);
         self.require(
             self.is_dir(key) || self.names.contains_key(key),
@@ -355,7 +349,10 @@ impl Model {
             self.require(self.is_empty(to), Rule::NotEmpty);
         }
         for end in [from].into_iter().chain(is_exchange.then_some(to)) {
-            let may = self.versions(end).iter().all(|it| self.may_erase(end, it));
+            let may = self
+                .versions(end)
+                .iter()
+                .all(|it| it.author == self.user || self.may_erase(it));
             self.require(
                 may || self.is_dir(end) || parent(from) == parent(to),
                 Rule::MustCopy,
@@ -382,7 +379,7 @@ impl Model {
     fn erase(&mut self, key: &str, at: usize, bypass: bool) {
         let version = self.names.get_mut(key).unwrap().remove(at);
         self.names.retain(|_, versions| !versions.is_empty());
-        self.require(self.may_erase(key, &version), Rule::Permission);
+        self.require(self.may_erase(&version), Rule::Permission);
         self.require(!version.is_held, Rule::Retained);
         self.end_retention(&version, bypass);
         self.require(
@@ -436,7 +433,14 @@ impl Model {
                     is_held || !old.is_held || self.acts_as(User::Ann),
                     Rule::Permission,
                 );
-                self.version_mut(key, at).is_held = is_held;
+                let is_admin = self.user == User::Admin;
+                self.require(
+                    is_held || !old.is_held_by_admin || is_admin,
+                    Rule::Permission,
+                );
+                let version = self.version_mut(key, at);
+                version.is_held = is_held;
+                version.is_held_by_admin = is_held && (is_admin || old.is_held_by_admin);
             }
             C::Tag(text) => self.version_mut(key, at).tag = text.map(String::from),
         }

@@ -47,8 +47,15 @@ class File(Entry):
     history: list = field(default_factory=list)  # The old versions, oldest first.
     id: object = field(default_factory=object)  # A file that is created after a marker has a new one.
     is_null: bool = True  # Whether S3 calls it `null`.
+    closed_dirs: tuple = ()  # The ancestors that some user could not search when it was replaced.
+    is_held_by_admin: bool = False
     retention: tuple = None  # The mode and the year of its end.
     is_held: bool = False
+
+    def was_reachable_by(self, user):
+        return self.is_owned_by(user) or all(
+            owner == user or Entry(owner, mode).allows(user, SEARCH) for owner, mode in self.closed_dirs
+        )
 
     def is_locked(self):
         return bool(self.retention) or self.is_held
@@ -152,6 +159,15 @@ class Tree:
     def __init__(self):
         self.root = Directory(ADMIN, 0o777)
 
+    def _closed_dirs(self, path):
+        ancestors = [self.lookup(ADMIN, path[:depth]) for depth in range(len(path))]
+        return tuple((it.owner, it.mode) for it in ancestors if it.mode & 0o011 != 0o011)
+
+    def _check_reinstatement(self, user, path, version, mode):
+        """Rejects a version that the user may not read, if it would leave a closed directory behind."""
+        may_read = Entry(version.owner, mode).allows(user, READ) and version.was_reachable_by(user)
+        reject_if(denied=not may_read and not set(version.closed_dirs) <= set(self._closed_dirs(path)))
+
     def lookup(self, user, path, access=0):
         entry = self.root
         for name in path:
@@ -184,7 +200,8 @@ class Tree:
         return parent
 
     def _commit(self, user, file, data):
-        file.history.append(replace(file, history=[], is_null=False))
+        path = next(path for path, entry in self.root.walk() if entry is file)
+        file.history.append(replace(file, history=[], is_null=False, closed_dirs=self._closed_dirs(path)))
         file.data, file.author = data, user
 
     # --- Reads ---
@@ -198,7 +215,7 @@ class Tree:
     def read_previous(self, user, path):
         """Reads the version before the current one."""
         previous = self.lookup(user, path, READ).history[-1]
-        reject_if(denied=not previous.allows(user, READ))
+        reject_if(denied=not previous.allows(user, READ) or not previous.was_reachable_by(user))
         return previous.data
 
     def list(self, user, path):
@@ -263,6 +280,7 @@ class Tree:
         parent = self._parent_to_remove(user, path)
         file = parent.entries[path[-1]]
         reject_if(denied=not parent.may_purge(user, file) or not file.allows(user, READ))
+        self._check_reinstatement(user, path, file.history[-1], file.mode & file.history[-1].mode)
         previous = file.history.pop()
         file.data, file.author = previous.data, previous.author
         file.mode &= previous.mode

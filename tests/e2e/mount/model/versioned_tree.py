@@ -18,7 +18,15 @@ def _has_lock(entry):
 
 def _may_read(user, versions, version):
     guard = next(it for it in versions if it.id is version.id)
-    return version.allows(user, READ) and guard.allows(user, READ)
+    return version.allows(user, READ) and guard.allows(user, READ) and version.was_reachable_by(user)
+
+
+def _drop(versions, age):
+    """Erases a version. If it is the newest of its file, its predecessor keeps no more than its mode."""
+    erased = versions.pop(age)
+    is_guard = age == 0 or versions[age - 1].id is not erased.id
+    if is_guard and age < len(versions) and versions[age].id is erased.id:
+        versions[age].mode &= erased.mode
 
 
 class VersionedTree(Tree):
@@ -40,22 +48,26 @@ class VersionedTree(Tree):
         parent.markers.pop(name, None)
         if versions:
             latest = versions[0]
+            latest.closed_dirs = ()
             latest.history = versions[:0:-1]
             (parent.entries if latest.data else parent.markers)[name] = latest
 
     def _may_erase(self, user, path, *versions):
         owns_all = all(it.owner == user or (not it.data and it.author == user) for it in versions)
-        return owns_all or self.root.is_owned_by(user) or self._parent(path).is_owned_by(user)
+        return (owns_all and self._parent(path).allows(user, WRITE)) or self.root.is_owned_by(user)
 
     def _push(self, user, path, new, older, replaces_null=True):
-        new.author, new.is_held = user, False
+        new.author, new.is_held, new.is_held_by_admin = user, False, False
+        if older and older[0].data:
+            older[0].closed_dirs = self._closed_dirs(path)
+        versions = [new, *older]
         new.retention = ("governance", 0) if new.data and self.state == "retained" else None
         new.is_null = replaces_null and self.state == "suspended"
         for null in [it for it in older if it.is_null and new.is_null]:
             null.is_null = False
             if null.author == user or self._may_erase(user, path, null):
-                older.remove(null)
-        self._store(path, [new, *older])
+                _drop(versions, versions.index(null))
+        self._store(path, versions)
 
     def _add_marker(self, user, path, replaces_null=False):
         older = self._versions(user, path)
@@ -123,17 +135,22 @@ class VersionedTree(Tree):
             return
         markers = versions[: versions.index(file)]
         reject_if(denied=not self._may_erase(user, path, *markers))
-        file.mode &= next(it for it in versions if it.id is file.id).mode
+        mode = file.mode & next(it for it in versions if it.id is file.id).mode
+        self._check_reinstatement(user, path, file, mode)
+        file.mode = mode
         self._store(path, versions[len(markers) :])
 
     def erase(self, user, path, age, bypass):
-        versions = self._versions(user, path, WRITE)
-        erased = versions.pop(age)
+        versions = self._versions(user, path)
+        erased = versions[age]
         reject_if(denied=not self._may_erase(user, path, erased))
         reject_if(retained=erased.is_held)
         self._check_retention_can_end(user, erased, bypass)
-        if age == 0 and versions and versions[0].data and versions[0].id is erased.id:
-            versions[0].mode &= erased.mode
+        if age == 0 and len(versions) > 1:
+            previous = versions[1]
+            mode = previous.mode & (erased.mode if previous.id is erased.id else 0o777)
+            self._check_reinstatement(user, path, previous, mode)
+        _drop(versions, age)
         self._store(path, versions)
 
     def purge(self, user, path):
@@ -153,7 +170,7 @@ class VersionedTree(Tree):
         entry = self.lookup(user, source)
         if isinstance(entry, Directory) or source[:-1] == target[:-1]:
             return False
-        return not self._may_erase(user, source, *entry.versions())
+        return not self._may_erase(user, source, *(it for it in entry.versions() if it.author != user))
 
     def _move(self, user, source, target, check_target):
         def must_copy():
@@ -214,8 +231,12 @@ class VersionedTree(Tree):
         version.retention = (mode, year)
 
     def hold(self, user, path, age):
-        self._lockable(user, path, age).is_held = True
+        version = self._lockable(user, path, age)
+        version.is_held = True
+        version.is_held_by_admin |= user == ADMIN
 
     def release(self, user, path, age):
         reject_if(denied=not self.root.is_owned_by(user))
-        self._lockable(user, path, age).is_held = False
+        version = self._lockable(user, path, age)
+        reject_if(denied=version.is_held_by_admin and user != ADMIN)
+        version.is_held = version.is_held_by_admin = False

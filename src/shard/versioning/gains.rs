@@ -1,0 +1,183 @@
+//! Pure: rejects a rename or link that takes entries to where other rules give rights which the caller
+//! lacks. [`MoveEnd`] says which actions those are, and a walk decides them for each entry.
+//!
+//! The rejection is `MustCopy`, because a copy needs exactly the rights that it uses, and takes neither
+//! owners nor history along. Only if the copy would fail too is it a denial.
+
+use crate::schema::records::Entry;
+use crate::schema::reject::{StepResult, reject};
+use crate::state::caller::Caller;
+use crate::state::content::blobs;
+use crate::state::permission::STEPS_PER_UNIT;
+use crate::state::resolve::EntryLocation;
+use crate::state::write_batch::WriteBatch;
+use crate::versioning::rights;
+use crate::versioning::walk::Walk;
+use dfs_access::policy::{Fact, Values};
+use dfs_access::{Action, Ancestors, MoveEnd, PublicObject, Subject, TAGS_XATTR, Target};
+use dfs_core::error::{AccessReason, VersioningReason};
+use dfs_core::types::{DfsPath, Kind};
+
+/// The checks of one entry's way. They pass a caller who is not checked.
+#[derive(Clone, Copy)]
+pub(crate) struct GainCheck<'a> {
+    pub caller: &'a Caller<'a>,
+    pub from: &'a DfsPath,
+    pub to: &'a DfsPath,
+}
+
+impl<'a> GainCheck<'a> {
+    /// Rejects unless an entry may leave the rules of its source.
+    pub fn leave(
+        self,
+        batch: &mut WriteBatch<'_>,
+        source: &'a EntryLocation,
+        entry: &Entry,
+    ) -> StepResult<()> {
+        if !self.caller.checked {
+            return Ok(());
+        }
+        let mut end = self.end(source, entry.kind());
+        let mut needs = end.needs_to_leave();
+        batch.charge(end.steps / STEPS_PER_UNIT)?;
+        // A public ACL that has no effect here may have one there.
+        let public = entry
+            .file()
+            .and_then(|it| it.attrs.extensions.get::<PublicObject>());
+        let public = public.filter(|it| self.to.is_at_or_below(&it.bucket));
+        if public.is_some() {
+            needs.insert(0, Action::Read);
+        }
+        self.require(batch, source.ancestors(), entry, &needs)?;
+        if public.is_some_and(|it| !self.from.is_at_or_below(&it.bucket)) {
+            return reject(VersioningReason::MustCopy);
+        }
+        Ok(())
+    }
+
+    /// Rejects unless an entry may come under the rules of its target.
+    pub fn enter(
+        self,
+        batch: &mut WriteBatch<'_>,
+        target: &'a EntryLocation,
+        entry: &Entry,
+    ) -> StepResult<()> {
+        if !self.caller.checked || target.ancestors().buckets.is_empty() {
+            return Ok(());
+        }
+        let mut end = self.end(target, entry.kind());
+        let needs = end.needs_to_enter();
+        let restricts_new_keys = end.restricts_new_keys();
+        batch.charge(end.steps / STEPS_PER_UNIT)?;
+        self.require(batch, &end.known_source(), entry, &needs)?;
+        if restricts_new_keys {
+            self.require_new_keys(batch, target.ancestors(), entry)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`enter`](Self::enter), for any entry. The source of an exchange must give its verdict before
+    /// it gets the other entry.
+    pub fn enter_unseen(
+        self,
+        batch: &mut WriteBatch<'_>,
+        target: &'a EntryLocation,
+    ) -> StepResult<()> {
+        for kind in [Kind::File, Kind::Dir] {
+            let mut end = self.end(target, kind);
+            let is_free = end.needs_to_enter().is_empty() && !end.restricts_new_keys();
+            batch.charge(end.steps / STEPS_PER_UNIT)?;
+            if self.caller.checked && !is_free {
+                return reject(VersioningReason::MustCopy);
+            }
+        }
+        Ok(())
+    }
+
+    fn require(
+        self,
+        batch: &mut WriteBatch<'_>,
+        source: &Ancestors,
+        entry: &Entry,
+        needs: &[Action],
+    ) -> StepResult<()> {
+        if needs.is_empty() {
+            return Ok(());
+        }
+        let mut walk = Walk::new(entry, self.from.as_str(), source);
+        while let Some(visited) = walk.next(batch, |_, _| true)? {
+            ensure_in_shard(&visited.entry)?;
+            let Some((action, verdict)) = walk.first_denied(batch, self.caller, &visited, needs)?
+            else {
+                continue;
+            };
+            let fails_copy = !visited.is_removed && matches!(action, Action::Read | Action::List);
+            return match verdict.denial.filter(|_| fails_copy) {
+                Some(why) if rights::is_forbidden(verdict) => reject(why),
+                Some(_) => reject(AccessReason::MoveWouldOpen),
+                None => reject(VersioningReason::MustCopy),
+            };
+        }
+        ensure_complete(&walk)
+    }
+
+    /// Rejects unless the caller could create each file, with its tags, under its new key.
+    fn require_new_keys(
+        self,
+        batch: &mut WriteBatch<'_>,
+        ancestors: &Ancestors,
+        entry: &Entry,
+    ) -> StepResult<()> {
+        let mut walk = Walk::new(entry, self.to.as_str(), ancestors);
+        while let Some(visited) = walk.next(batch, |_, _| true)? {
+            ensure_in_shard(&visited.entry)?;
+            let Some(file) = visited.entry.file() else {
+                continue;
+            };
+            let xattrs = blobs::xattrs(batch, file.attrs.xattrs)?;
+            let tags = xattrs.0.get(TAGS_XATTR).filter(|tags| !tags.is_empty());
+            let mut target = Target::new(&visited.path, ancestors, Subject::Name);
+            target.details = rights::implied_details();
+            target.details.values = Values {
+                request_tags: tags.map_or(Fact::Absent, |tags| Fact::Known(&tags[..])),
+                ..Values::CHECKED_ELSEWHERE
+            };
+            for action in [Action::Create]
+                .into_iter()
+                .chain(tags.map(|_| Action::SetTags))
+            {
+                let verdict = walk.decide(batch, self.caller, action, target)?;
+                if visited.is_removed && !verdict.is_allowed() {
+                    return reject(VersioningReason::MustCopy);
+                }
+                verdict.result()?;
+            }
+        }
+        ensure_complete(&walk)
+    }
+
+    fn end(self, location: &'a EntryLocation, kind: Kind) -> MoveEnd<'a> {
+        MoveEnd {
+            principal: self.caller.user,
+            from: self.from.as_str(),
+            to: self.to.as_str(),
+            is_dir: kind == Kind::Dir,
+            ancestors: location.ancestors(),
+            steps: 0,
+        }
+    }
+}
+
+fn ensure_in_shard(entry: &Entry) -> StepResult<()> {
+    match entry {
+        Entry::Junction { .. } => reject(VersioningReason::MustCopy),
+        Entry::File { .. } | Entry::Dir { .. } => Ok(()),
+    }
+}
+
+fn ensure_complete(walk: &Walk) -> StepResult<()> {
+    if walk.is_exhausted() {
+        return reject(VersioningReason::MustCopy);
+    }
+    Ok(())
+}
