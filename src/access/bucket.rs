@@ -9,6 +9,7 @@ use crate::settings::Ceilings;
 use dfs_core::types::Uid;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::sync::{Arc, LazyLock};
 
 /// The memory of all parsed documents.
@@ -48,6 +49,11 @@ impl Bucket {
     /// Returns its documents as they are stored.
     pub fn documents(&self) -> &Documents {
         &self.parsed.documents
+    }
+
+    /// Returns a hash that changes with any of its documents.
+    pub fn digest(&self) -> [u8; 32] {
+        self.documents().digest
     }
 
     /// Returns its policy.
@@ -92,6 +98,32 @@ impl Bucket {
             Some((at, _)) => (&path[..at], &path[at + 1..]),
             None => (path, ""),
         }
+    }
+}
+
+/// Returns the documents with this digest, if they are cached.
+pub(crate) fn cached_documents(digest: &[u8; 32]) -> Option<Arc<Documents>> {
+    PARSED.get(digest).map(|parsed| parsed.documents.clone())
+}
+
+impl PartialEq for Bucket {
+    fn eq(&self, other: &Bucket) -> bool {
+        (self.depth, self.owner, self.digest()) == (other.depth, other.owner, other.digest())
+    }
+}
+
+impl Eq for Bucket {}
+
+impl Serialize for Bucket {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (self.depth, self.owner, self.documents()).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Bucket {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Bucket, D::Error> {
+        let (depth, owner, documents) = Deserialize::deserialize(deserializer)?;
+        Ok(Bucket::new(depth, owner, &Arc::new(documents)))
     }
 }
 

@@ -71,7 +71,12 @@ impl Decision<'_> {
         let Some(scope) = &self.principal.scope else {
             return Ok(());
         };
-        if !scope.covers(self.target.path) {
+        let path = self
+            .target
+            .details
+            .snapshot_path
+            .unwrap_or(self.target.path);
+        if !scope.covers(path) {
             return Err(Verdict::deny(Rule::Scope, AccessReason::OutsidePrefix));
         }
         let needed = match (self.action.in_scopes(), self.target.subject) {
@@ -222,7 +227,12 @@ impl Decision<'_> {
     fn by_bucket_acl(&self, bucket: &Bucket) -> Option<Rule> {
         let acl = bucket.acl().filter(|acl| self.is_grantee_of(*acl))?;
         let is_covered = match self.action {
+            // It shows neither the trash nor old versions.
+            _ if self.target.details.policy_action == Some(PolicyAction::ListBucketVersions) => {
+                false
+            }
             Action::Lookup | Action::ListNames | Action::List => true,
+            Action::Read if self.is_for_listing() => true,
             // A listing would show that the key is missing.
             Action::Read => matches!(self.target.subject, Subject::Name),
             Action::Create
@@ -249,6 +259,7 @@ impl Decision<'_> {
         let is_needed = match self.action {
             A::Lookup | A::ListNames | A::List | A::ListVersions | A::ListUploads => true,
             A::ReadTags | A::ReadRetention | A::ReadLegalHold | A::ReadSettings => true,
+            A::Read | A::ReadVersion => self.is_for_listing(),
             A::Delete | A::Erase | A::AbortUpload => bucket.depth < self.target.ancestors.count,
             _ => false,
         };
@@ -260,6 +271,14 @@ impl Decision<'_> {
         // A user's client chooses what a run deletes, so it gets no more than that user's own rules would.
         self.rights_of(&self.principal.user).check(self.action)?;
         Ok(Rule::Lifecycle)
+    }
+
+    /// Returns whether a read only asks for the digests that a listing of S3 shows.
+    fn is_for_listing(&self) -> bool {
+        self.target
+            .details
+            .policy_action
+            .is_some_and(PolicyAction::is_listing)
     }
 
     /// The kernel of a shared mount would overrule a grant.

@@ -52,6 +52,6 @@ pub use moves::MoveEnd;
 pub use permissions::{Permissions, READ, SEARCH, SET_GID, STICKY, WRITE};
 pub use principal::{Facts, HeaderFact, LocalUser, Principal, Role, User};
 pub use scope::{KeyActions, Scope};
-pub use settings::{Ceilings, DirSettings};
+pub use settings::{Ceilings, DirSettings, SettingsStart};
 pub use target::{Ancestors, Details, Subject, Target, UnderPolicy};
 pub use verdict::{Rule, Verdict};

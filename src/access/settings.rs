@@ -1,5 +1,6 @@
 //! Pure: the one record of everything that is set on a directory for the tree below it.
 
+use crate::bucket::cached_documents;
 use crate::documents::Documents;
 use dfs_core::types::{Policy, Quota, Uid};
 use serde::{Deserialize, Serialize};
@@ -41,5 +42,33 @@ impl Ceilings {
             forbids_public_access: self.forbids_public_access || other.forbids_public_access,
             forbids_snapshots: self.forbids_snapshots || other.forbids_snapshots,
         }
+    }
+}
+
+/// The start of encoded [`DirSettings`], up to the digest of the documents. Every read decodes this for
+/// each directory on its path, and so does not copy the documents.
+#[derive(Deserialize)]
+pub struct SettingsStart {
+    policy: Policy,
+    custodian: Option<Uid>,
+    quota: Quota,
+    ceilings: Ceilings,
+    digest: Option<[u8; 32]>,
+}
+
+impl SettingsStart {
+    /// Returns what a decision needs of the settings; `None`: the documents are not cached.
+    pub fn complete(self) -> Option<DirSettings> {
+        let documents = match &self.digest {
+            Some(digest) => Some(cached_documents(digest)?),
+            None => None,
+        };
+        Some(DirSettings {
+            policy: self.policy,
+            custodian: self.custodian,
+            quota: self.quota,
+            ceilings: self.ceilings,
+            documents,
+        })
     }
 }

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 /// What the directories from `/` down to an entry's parent contribute to a decision. It does not depend
 /// on the user, so it can be cached. The default is that of `/`, which has no ancestors.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ancestors {
     /// Their number, which is that of the components of the entry's path.
     pub count: usize,
@@ -80,7 +80,7 @@ impl<'a> Target<'a> {
     }
 
     /// Returns the buckets that the target is in or is, from the top down.
-    pub(crate) fn buckets(&self) -> Cow<'a, [Bucket]> {
+    pub fn buckets(&self) -> Cow<'a, [Bucket]> {
         let mut buckets = Cow::from(&self.ancestors.buckets);
         if let Subject::Dir(permissions, settings) = self.subject
             && let Some(documents) = &settings.documents
@@ -155,6 +155,8 @@ pub struct Details<'a> {
     pub is_implied: bool,
     /// The entry is in a snapshot, where documents only deny: a grant in it could never be revoked.
     pub is_in_snapshot: bool,
+    /// The path with its `.snap/NAME`, which is the one that the prefix of a key must cover.
+    pub snapshot_path: Option<&'a str>,
 }
 
 /// The extension field of an entry for which [`Target::is_under_policy`] holds, so that only its shard

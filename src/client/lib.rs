@@ -223,6 +223,7 @@ pub use dfs_net::ClientTls;
 pub use dfs_proto::quota::{QuotaInfo, QuotaSubject};
 pub use dfs_proto::space::{Detail, SpaceReport, UnfinishedUpload};
 pub use dfs_proto::watch::{Cursor, EventKind, WatchEvent};
+pub use dfs_proto::{AccessFor, AccessReport, Decision, PublicAction, PublicActions, TagsWithheld};
 pub use dfs_proto::{
     Accounts, AttrChanges, Body, ByteRange, Data, DeletedInfo, DirInfo, Edit, Effect, EntryInfo,
     Held, HelloResponse, LockInfo, LockScope, LockToken, ModeChange, Op, OpOutput, OpResult,

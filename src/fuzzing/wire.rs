@@ -262,6 +262,7 @@ fn content_requests() -> Vec<ClientRequest> {
                 origin: ORIGIN,
                 root_depth: 1,
             }),
+            was_current: true,
         }))),
         ClientRequest::UploadTicket(upload()),
         ClientRequest::Known(vec![range.chunk]),

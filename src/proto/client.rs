@@ -15,6 +15,7 @@ use crate::change::op::{Mutation, UploadRef};
 use crate::change::reply::{OpResult, Origin};
 use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::delegation::{DelegationRequest, DelegationResponse};
+use crate::read::access::{ACTIONS_MAX, AccessFor, AccessReport};
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
@@ -28,6 +29,7 @@ use crate::read::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
 use crate::read::validator::StatTag;
 use crate::watch::{Position, WatchRequest, WatchResponse};
 use bytes::Bytes;
+use dfs_access::Action;
 use dfs_core::codec;
 use dfs_core::error::Error;
 use dfs_core::limits::{
@@ -268,6 +270,14 @@ pub enum ClientRequest {
     GetRanges(
         #[serde(deserialize_with = "codec::at_most::<_, _, RANGES_MAX>")] Vec<(Proof, ChunkRange)>,
     ),
+    /// Returns the verdicts on actions at a path, which need not exist. Linearizable.
+    Access {
+        path: DfsPath,
+        /// Empty: all that suit the entry. On a directory, `Create` is about a new name in it.
+        #[serde(deserialize_with = "codec::at_most::<_, _, ACTIONS_MAX>")]
+        actions: Vec<Action>,
+        who: AccessFor,
+    },
 }
 
 /// The response to a [`ClientRequest`]. Any request may get `Failed`.
@@ -381,4 +391,5 @@ pub enum ClientResponse {
     Delegation(DelegationResponse),
     /// The outboard of each range of a `GetRanges`. The raw bytes of all ranges follow, in order.
     Outboards(#[serde(deserialize_with = "codec::at_most::<_, _, RANGES_MAX>")] Vec<Bytes>),
+    Access(AccessReport),
 }

@@ -26,6 +26,7 @@
 //! | `change::snapshot` | the operations on snapshots and schedules, and their listing |
 //! | `read::info`, `read::ticket` | the data in those responses, and the tickets for chunk access |
 //! | `read::in_snapshot` | which snapshot a response comes from |
+//! | `read::access` | who may do what with a path, and what is public |
 //! | `read::routes` | the queries for some of the routes |
 //! | `read::lifecycle` | the rules of a bucket, and the time by which they run |
 //! | `read::scan` | the keys of a bucket in S3's order |
@@ -132,6 +133,9 @@ pub use peer::range::RangeChange;
 pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
     PeerResponse, RaftMessage, RelayReport, SearchStep,
+};
+pub use read::access::{
+    AccessFor, AccessReport, Decision, PublicAction, PublicActions, TagsWithheld,
 };
 pub use read::dir::{DirInfo, SubtreeTag};
 pub use read::filter::{Filter, Matcher, SizeTest};

@@ -88,6 +88,11 @@ impl Condition {
         is_deny: bool,
         matcher: &mut Matcher<'_>,
     ) -> bool {
+        if request.values.is_any_request
+            && let Some(holds) = self.holds_for_stranger(request, is_deny, matcher)
+        {
+            return holds;
+        }
         // The most common condition needs no text.
         if let Test::Address(networks) = &self.test {
             matcher.charge(networks.len());
@@ -118,6 +123,42 @@ impl Condition {
                     || matcher.may_start_matching(patterns, other, one, true)
             }
             (key, _) => matches!(key, Key::Prefix),
+        }
+    }
+
+    /// Returns the result that suits a stranger best; `None`: the key is not the sender's choice.
+    fn holds_for_stranger(
+        &self,
+        request: &Request<'_>,
+        is_deny: bool,
+        matcher: &mut Matcher<'_>,
+    ) -> Option<bool> {
+        matcher.charge(CONDITION_STEPS);
+        match (&self.key, &self.test) {
+            (_, Test::Address(networks)) if networks.iter().all(Network::is_small) => {
+                matcher.charge(networks.len());
+                Some(self.is_negated)
+            }
+            // A listing shows keys of a directory if either prefix starts with the other.
+            (Key::Prefix, Test::Text(patterns))
+                if !(is_deny || self.is_negated || self.if_absent) =>
+            {
+                let dir = request.values.prefix?;
+                Some(patterns.iter().any(|pattern| {
+                    let mut shorter = dir.char_indices().map(|(at, _)| &dir[..at]);
+                    matcher.matches_some(pattern, dir)
+                        || shorter.any(|it| matcher.matches(pattern, it))
+                }))
+            }
+            (
+                Key::Header(_)
+                | Key::SourceIp
+                | Key::SecureTransport
+                | Key::Prefix
+                | Key::Delimiter,
+                _,
+            ) => Some(!is_deny),
+            _ => None,
         }
     }
 

@@ -150,6 +150,12 @@ impl Policy {
         bits
     }
 
+    /// Returns the `Sid` of the statement with this number.
+    pub fn sid(&self, number: u16) -> Option<&str> {
+        let index = usize::from(number).checked_sub(1)?;
+        self.statements.get(index)?.sid.as_deref()
+    }
+
     /// Returns whether an Allow is for everyone, and not limited to given users or small networks.
     pub fn is_public(&self) -> bool {
         self.statements.iter().any(Statement::is_public)

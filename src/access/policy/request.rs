@@ -104,6 +104,9 @@ pub struct Values<'a> {
     pub legal_hold: Fact<bool>,
     /// Another step of the operation checks the headers that describe the new object.
     pub skips_object_headers: bool,
+    /// Asks about the best request that a stranger can make: with any headers and parameters, with or
+    /// without TLS, and from outside all small networks. If in doubt, that request is allowed.
+    pub is_any_request: bool,
 }
 
 impl Values<'_> {
@@ -116,5 +119,6 @@ impl Values<'_> {
         retention: Fact::CheckedElsewhere,
         legal_hold: Fact::CheckedElsewhere,
         skips_object_headers: true,
+        is_any_request: false,
     };
 }

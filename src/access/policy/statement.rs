@@ -7,6 +7,7 @@ use super::request::{KeyMove, NamedUser, Request, Resource};
 use dfs_core::types::{PolicyAction, Uid};
 
 pub(super) struct Statement {
+    pub(super) sid: Option<String>,
     pub(super) is_deny: bool,
     principals: Vec<Principal>,
     /// The element is `NotPrincipal`.
@@ -31,7 +32,7 @@ enum Principal {
 impl Statement {
     pub(super) fn parse(json: Json, bucket: &str) -> Parsed<Statement> {
         let mut fields = json.fields("it")?;
-        fields.remove("Sid").map(|it| it.text("Sid")).transpose()?;
+        let sid = fields.remove("Sid").map(|it| it.text("Sid")).transpose()?;
         let is_deny = match fields.remove("Effect") {
             Some(Json::Text(effect)) if effect == "Allow" => false,
             Some(Json::Text(effect)) if effect == "Deny" => true,
@@ -50,6 +51,7 @@ impl Statement {
             .transpose()?;
         reject_rest(&fields)?;
         let statement = Statement {
+            sid,
             is_deny,
             principals: parse_principals(principals)?,
             excludes_principals,

@@ -6,10 +6,12 @@
 //! - `write`: single changes
 //! - `policy`: sets and copies policies; `quota`: sets and reads quotas
 //! - `remove_tree`, `undelete_tree`: remove and restore a tree entry by entry
+//! - `access`: who may do what, and what is public
 //! - `accounts`: the names of users and groups
 //! - `op_status`: the result of an earlier change
 //! - `posix`: finds a renamed entry, and reports the capacity
 
+mod access;
 pub(crate) mod accounts;
 pub(crate) mod boundaries;
 pub(crate) mod find;

@@ -101,7 +101,7 @@ impl Meta {
         let user = caller.principal();
         let access = caller.reads(files.iter().map(|(path, _)| path), Depth::Entry);
         let read = move |view: &dyn KeyspaceRead| {
-            resolve_first(UserView::new(view, &user), &files, as_owner)
+            resolve_first(&UserView::new(view, &user), &files, as_owner)
         };
         self.read_committed(&shard, level, access, read).await
     }
@@ -211,7 +211,7 @@ impl Meta {
 /// # Errors
 /// `corrupt`; `busy` or `redirect` if that is the result for the first file.
 fn resolve_first(
-    view: UserView<'_>,
+    view: &UserView<'_>,
     files: &[Wanted],
     as_owner: bool,
 ) -> Result<Vec<Result<ResolvedContent>>> {
@@ -234,7 +234,7 @@ fn resolve_first(
             Err(_) => ERROR_BYTES + path.as_str().len(),
         };
         found.push(content);
-        if bytes >= PAGE_BYTES_MAX {
+        if bytes >= PAGE_BYTES_MAX || view.is_spent() {
             break;
         }
     }

@@ -15,11 +15,11 @@ use dfs_core::limits::READ_NAMES_MAX;
 use dfs_core::types::{DfsPath, DirTag, ReadLevel, RouteKey};
 use dfs_proto::{ClientResponse, EntryInfo, FindRequest, ScanMode, ScanRequest};
 use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
-use dfs_shard::read::{Listing, UserView};
+use dfs_shard::read::{AccessQuery, Listing, UserView};
 use dfs_shard::schema::delegations::Depth;
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
-use ranges::PageRequest;
+use ranges::{PageRequest, is_under_policy};
 use std::sync::Arc;
 
 /// Returns how many of the first paths one read resolves: at least one, if there is one.
@@ -119,9 +119,11 @@ impl Meta {
         let user = caller.principal();
         let access = caller.reads(&paths, Depth::Entry);
         let read = move |view: &dyn KeyspaceRead| {
+            let seen = UserView::new(view, &user);
             paths
                 .iter()
-                .map(|path| match UserView::new(view, &user).stat(path) {
+                .take_while(|_| !seen.is_spent())
+                .map(|path| match seen.stat(path) {
                     Err(error) if matches!(error.code, Code::Corrupt | Code::Busy) => Err(error),
                     Err(_) if path.is_snapshot_path() => Ok(Err(Reason::WrongShard.at(path))),
                     response => Ok(response),
@@ -163,7 +165,9 @@ impl Meta {
             };
             return Ok(
                 match self.read_snapshot(caller, page.dir, query, level).await? {
-                    ClientResponse::List { dir, .. } if known == Some(dir) => {
+                    ClientResponse::List { dir, entries, .. }
+                        if known == Some(dir) && !is_under_policy(&entries) =>
+                    {
                         ClientResponse::NotModified
                     }
                     page => page,
@@ -264,6 +268,24 @@ impl Meta {
         }
         let found = self.read_at(caller, path, level, |view, path| view.xattrs(path));
         found.await.map(ClientResponse::Xattrs)
+    }
+
+    /// Returns the verdicts on a path.
+    pub(crate) async fn access(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+        query: AccessQuery,
+    ) -> Result<ClientResponse> {
+        let level = ReadLevel::Linearizable;
+        if path.is_snapshot_path() {
+            let query = SnapshotQuery::Access(query.into());
+            return self.read_snapshot(caller, path, query, level).await;
+        }
+        let found = self.read_at(caller, path, level, move |view, path| {
+            view.access(path, &query)
+        });
+        found.await.map(ClientResponse::Access)
     }
 
     /// Returns a page of the roots of the child shards below a directory.

@@ -24,7 +24,7 @@ impl Meta {
         self.cluster.ensure_quorum(shard)?;
         let _permit = caller.acquire_read_permit().await;
         let shard = self.replicas.shard(shard)?;
-        let user = (!caller.admin).then_some(caller.uid);
+        let user = caller.principal();
         let filter = UploadFilter { under, user };
         let time = shard.proposer.time();
         let list = move |view: &dyn KeyspaceRead| {
@@ -33,11 +33,11 @@ impl Meta {
         shard.read_names(ReadLevel::Linearizable, list).await
     }
 
-    /// Aborts an upload of the caller or, for an administrator, of any user. The state machine lets
+    /// Aborts an upload, which need not be the caller's own. The state machine lets
     /// only its owner abort a native upload, so the leader proposes that in the owner's name.
     ///
     /// # Errors
-    /// `Reason::NoSuchUpload`, also for another user's upload; `conflict` if it has been idle for
+    /// `Reason::NoSuchUpload`, also if the caller may not abort it; `conflict` if it has been idle for
     /// less than `idle_ms_min`.
     pub(crate) async fn abort_unfinished(
         &self,
@@ -49,9 +49,10 @@ impl Meta {
         self.cluster.ensure_quorum(group)?;
         let shard = self.replicas.shard(group)?;
         let time = shard.proposer.time();
-        let find = move |view: &dyn KeyspaceRead| read::unfinished_upload(view, &upload, time);
+        let user = caller.principal();
+        let find =
+            move |view: &dyn KeyspaceRead| read::unfinished_upload(view, &user, &upload, time);
         let found = shard.read_names(ReadLevel::Linearizable, find).await?;
-        let found = found.filter(|it| caller.admin || it.user == caller.uid);
         let found = found.ok_or(Reason::NoSuchUpload)?;
         if found.idle_ms < idle_ms_min {
             let why = "the upload is active again, so it was not aborted";

@@ -11,6 +11,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel};
 use dfs_net::{ALPN_JOIN, ALPN_NODE, Incoming, Peer, Service};
 use dfs_proto::{ClientRequest, ClientResponse, RequestHeader, StatTag};
+use dfs_shard::read::AccessQuery;
 use futures::future::{BoxFuture, TryFutureExt};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -169,6 +170,14 @@ impl Node {
             ClientRequest::Policy { path } => Box::pin(self.meta.policy(caller, path, level)).await,
             ClientRequest::Snapshots { path } => {
                 Box::pin(self.meta.dir_snapshots(caller, path)).await
+            }
+            ClientRequest::Access { path, actions, who } => {
+                let other = Box::pin(self.principal_of(who, caller)).await?;
+                Box::pin(
+                    self.meta
+                        .access(caller, path, AccessQuery { actions, other }),
+                )
+                .await
             }
             ClientRequest::Accounts => Ok(ClientResponse::Accounts(self.cluster.accounts())),
             ClientRequest::Versions { path } => {

@@ -3,12 +3,12 @@
 
 use crate::caller::{ADMIN_UID, Caller, CallerContext, Cancellation};
 use crate::node::Node;
-use dfs_access::{Facts, KeyActions, LocalUser, Role, Scope, User};
+use dfs_access::{Facts, KeyActions, LocalUser, Principal, Role, Scope, User};
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, Gid, KeyAction, Uid};
 use dfs_net::{Account, Peer};
-use dfs_proto::{BucketGrant, RateLimits, RequestContext, RequestHeader, RequestedRole};
+use dfs_proto::{AccessFor, BucketGrant, RateLimits, RequestContext, RequestHeader, RequestedRole};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -69,6 +69,41 @@ impl Node {
             time: self.env.clock.wall(),
         });
         Ok(caller)
+    }
+
+    /// Returns the principal about whose access a caller asks; `None`: the caller's own.
+    ///
+    /// # Errors
+    /// `not_found` for an unknown or removed user.
+    pub(super) async fn principal_of(
+        &self,
+        who: AccessFor,
+        asker: &Caller,
+    ) -> Result<Option<Principal>> {
+        let mut context = CallerContext {
+            time: asker.context.time,
+            ..CallerContext::default()
+        };
+        context.facts.address = asker.context.facts.address;
+        let mut other = match who {
+            AccessFor::Caller => return Ok(None),
+            AccessFor::Anonymous => {
+                context.role = Role::Anonymous;
+                context.anonymous_scope = Some(self.anonymous_scope());
+                self.anonymous_caller()
+            }
+            AccessFor::User(name) => {
+                let peer = Peer::User {
+                    admin: self.cluster.active_user(&name)?.admin,
+                    name,
+                    group: String::new(),
+                    serial: 0,
+                };
+                self.cluster.identify(&peer, None).await?
+            }
+        };
+        other.context = Arc::new(context);
+        Ok(Some(other.principal()))
     }
 
     /// All callers without a signature together get one user's share of this node.

@@ -12,6 +12,7 @@ use crate::change::reply::Origin;
 use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::client::{ClientRequest, ClientResponse};
 use crate::delegation::{DelegationRequest, DelegationResponse};
+use crate::read::access::{AccessFor, AccessReport};
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, NodeAddress,
@@ -24,6 +25,7 @@ use crate::read::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
 use crate::read::validator::StatTag;
 use crate::watch::{Position, WatchRequest, WatchResponse};
 use bytes::Bytes;
+use dfs_access::Action;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     self, Ack, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FeatureLevel, FileId, FileInfo,
@@ -80,6 +82,8 @@ calls! {
     Locate { id: FileId, path: DfsPath } -> Located { Located(located) => located }
     Locks { paths: Vec<(DfsPath, LockScope)> }
         -> Vec<Option<LockInfo>> { Locks(locks) => locks }
+    Access { path: DfsPath, actions: Vec<Action>, who: AccessFor }
+        -> AccessReport { Access(report) => report }
     Watch(request: WatchRequest) -> WatchResponse { Watch(response) => response }
     Delegation(request: DelegationRequest) -> DelegationResponse { Delegation(done) => done }
     Snapshots { path: DfsPath } -> DirSnapshots { Snapshots(listing) => listing }

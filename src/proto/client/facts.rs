@@ -127,6 +127,7 @@ impl ClientRequest {
                 read(K::Other, Entry(path))
             }
             R::Deleted { path } => read(K::Other, dir(path)),
+            R::Access { path, .. } => read(K::Other, Entry(path)),
             R::Locks { paths } => read(K::Other, Locks(paths)),
             R::Multipart(MultipartQuery::Parts { path, .. }) => read(K::Other, Entry(path)),
             R::Multipart(MultipartQuery::Uploads { dir: path, .. }) => read(K::Other, dir(path)),

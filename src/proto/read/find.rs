@@ -25,6 +25,9 @@ pub struct FindRequest {
     pub attrs: bool,
     /// The page ends once it has this many items. 0 and larger values mean `PAGE_ENTRIES_MAX`.
     pub limit: u32,
+    /// Instead of the filter: match what anyone can read or list, including `dir` and deleted files. Each
+    /// match has attributes, with its [`PublicActions`](crate::PublicActions).
+    pub public: bool,
 }
 
 /// The first entry that a search tests, as a path relative to its directory; empty: the beginning.
@@ -65,6 +68,7 @@ impl FindRequest {
             depth_max: None,
             attrs: false,
             limit: 0,
+            public: false,
         }
     }
 
@@ -75,7 +79,7 @@ impl FindRequest {
 
     /// Returns whether the search needs the permissions of a listing with attributes.
     pub fn reads_attributes(&self) -> bool {
-        self.attrs || self.filter.needs_attributes()
+        self.attrs || self.public || self.filter.needs_attributes()
     }
 
     /// Returns the request that continues this one in a junction. Its position is empty unless this

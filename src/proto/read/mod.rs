@@ -1,5 +1,6 @@
 //! The queries and results of reads, and the tickets for chunk access.
 
+pub(crate) mod access;
 pub(crate) mod dir;
 pub(crate) mod filter;
 pub(crate) mod find;

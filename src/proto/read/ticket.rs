@@ -58,6 +58,8 @@ pub struct OpenFile {
     pub path: DfsPath,
     /// The state in which it had that path; `None`: it has been removed since.
     pub seen: Option<SeenAt>,
+    /// It was the current version when it was opened.
+    pub was_current: bool,
 }
 
 /// A state of the shard that had a path.

@@ -120,7 +120,7 @@ fn move_entry(
     let details = Moved {
         kind: moved.entry.kind(),
         other_kind: exchanged.map(|other| other.entry.kind()),
-        other_end: OtherEnd::Local(changelog::guards(source.restricted_dirs())),
+        other_end: OtherEnd::Local(changelog::guards(source.ancestors())),
     };
     let stamp = changelog::record_move(batch, caller, moved.entry.id(), &target, change, details);
     entries::set_renamed(batch, stamp, &source, Some(moved), None)?;

@@ -4,20 +4,22 @@
 //! for pages look up without asking who owns them: by then the file may have been renamed, removed or
 //! split off, and its pages released.
 
-use crate::read::paths::{LookupResult, UserView, VersionAccess, dir_path};
+use crate::read::decisions::{PathAccess, ShownXattrs, VersionAccess};
+use crate::read::paths::{LookupResult, UserView, dir_path};
 use crate::read::records::{header, owns_name, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{Page, PageIndex, Upload, decode};
 use crate::schema::steps::Principal;
-use crate::state::attrs::is_hidden_xattr;
 use crate::state::content::{blobs, draft, pages, released};
-use crate::state::permission::READ;
+use crate::versioning::chain::VersionChain;
+use dfs_access::policy::Fact;
+use dfs_access::{Action, Rule, Subject, TAGS_XATTR};
 use dfs_core::error::{Reason, Result, VersioningReason};
 use dfs_core::types::{
     BlobId, Content, DfsPath, Extent, FileInfo, FileVersion, GroupId, PageId, PageRef, Revision,
     ShardTime, VersionId, Xattrs,
 };
-use dfs_proto::{OpenFile, Origin, SeenAt, UploadRef, VersionRef};
+use dfs_proto::{OpenFile, Origin, SeenAt, TagsWithheld, UploadRef, VersionRef};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +42,14 @@ pub struct ResolvedContent {
 }
 
 impl ResolvedContent {
+    /// Adds those of the file's extended attributes that are shown.
+    pub(super) fn set_xattrs(&mut self, user: &Principal, shown: ShownXattrs, all: Xattrs) {
+        if !shown.tags && all.0.contains_key(TAGS_XATTR) {
+            self.file.attrs.extensions.set(&TagsWithheld);
+        }
+        self.xattrs = shown.select(user, all);
+    }
+
     /// Returns about how many bytes the file takes in a response.
     pub fn response_bytes(&self) -> usize {
         let extents = self.extents.iter().map(|extent| match extent {
@@ -64,17 +74,73 @@ impl UserView<'_> {
     ///
     /// # Errors
     /// As [`lookup`](Self::lookup); `IsDir`; `NoSuchVersion` for a version that is not kept;
-    /// `NoReadPermission` unless the user may read both that version and the newest of its file.
+    /// `denied` unless the user may read that version.
     pub fn resolve(&self, path: &DfsPath, version: Option<FileVersion>) -> Result<ResolvedContent> {
-        let view = self.view;
-        let user = self.user;
-        let chain = self.chain(path, version.is_some())?;
-        let inode = chain.inode;
-        let found = chain.select(view, version.map(VersionId::Number))?;
-        let mut file = self.readable_version(path, &chain, found)?;
-        if version.is_some() && chain.is_versioned() {
+        self.open(path, version, false)
+    }
+
+    /// Like [`resolve`](Self::resolve), but the version's owner needs no read permission. The ticket then
+    /// cannot be renewed.
+    pub fn resolve_as_owner(
+        &self,
+        path: &DfsPath,
+        version: Option<FileVersion>,
+    ) -> Result<ResolvedContent> {
+        self.open(path, version, true)
+    }
+
+    fn open(
+        &self,
+        path: &DfsPath,
+        version: Option<FileVersion>,
+        as_owner: bool,
+    ) -> Result<ResolvedContent> {
+        let id = version.map(VersionId::Number);
+        let (walk, chain) = self.chain(path, id.is_some())?;
+        let mut access = self.after(path, &walk);
+        let (chain, file) = select(access, chain, id)?;
+        let mut versions = VersionAccess::new(access, &chain);
+        let (action, subject) = versions.read_of(&file)?;
+        if let Some(reason) = denial_of_read(access, action, subject, id)? {
+            if !(as_owner && access.may_as_owner(action, subject)?) {
+                return Err(reason.at(path));
+            }
+            access.details.owner_overrides = true;
+        }
+        let xattrs = blobs::xattrs(self.view, file.attrs.xattrs)?;
+        let shown = ShownXattrs {
+            tags: xattrs.0.contains_key(TAGS_XATTR)
+                && (access.reads_metadata() || access.may(Action::ReadTags, subject)?),
+            others: true,
+        };
+        let mut file = access.shown_file(file)?;
+        if id.is_some() && chain.is_versioned() {
             file.attrs.extensions.set(&chain.latest.history());
         }
+        let mut resolved = self.start_of_content(path, &chain, file)?;
+        resolved.set_xattrs(self.user, shown, xattrs);
+        if let Some(content) = resolved.stored
+            && access.needs_renewal()
+            && !access.details.owner_overrides
+        {
+            resolved.open = Some(OpenFile {
+                content,
+                id: resolved.file.attrs.id,
+                path: path.clone(),
+                seen: Some(seen_at(self.view, content.origin)?),
+                was_current: action == Action::Read,
+            });
+        }
+        Ok(resolved)
+    }
+
+    fn start_of_content(
+        &self,
+        path: &DfsPath,
+        chain: &VersionChain,
+        file: FileInfo,
+    ) -> Result<ResolvedContent> {
+        let view = self.view;
         let mut extents = Vec::new();
         let mut stored = None;
         match &file.content {
@@ -89,7 +155,7 @@ impl UserView<'_> {
                         shard: header.group,
                         revision: header.revision,
                     },
-                    inode,
+                    inode: chain.inode,
                     version: file.version,
                     pages: *paged,
                 });
@@ -99,104 +165,118 @@ impl UserView<'_> {
                 return Err(Reason::from(VersioningReason::IsDeleteMarker).at(path));
             }
         }
-        let open = match stored.filter(|_| !user.admin) {
-            Some(content) => Some(OpenFile {
-                content,
-                id: file.attrs.id,
-                path: path.clone(),
-                seen: Some(seen_at(view, content.origin)?),
-            }),
-            None => None,
-        };
         Ok(ResolvedContent {
-            xattrs: visible_xattrs(view, user, file.attrs.xattrs)?,
             file,
+            xattrs: Xattrs::default(),
             extents,
             stored,
-            open,
+            open: None,
         })
-    }
-
-    /// Like [`resolve`](Self::resolve), but needs no read permission if the user owns both the
-    /// current version and that one. The ticket then cannot be renewed.
-    pub fn resolve_as_owner(
-        &self,
-        path: &DfsPath,
-        version: Option<FileVersion>,
-    ) -> Result<ResolvedContent> {
-        let denied = match self.resolve(path, version) {
-            Err(error) if error.is(Reason::NoReadPermission) => error,
-            resolved => return resolved,
-        };
-        let user = self.user;
-        match self.lookup(path)? {
-            LookupResult::File { file, .. } if user.owns(&file.attrs) => {}
-            _ => return Err(denied),
-        }
-        let mut resolved = UserView::unchecked(self.view).resolve(path, version)?;
-        resolved.xattrs = visible_xattrs(self.view, user, resolved.file.attrs.xattrs)?;
-        user.owns(&resolved.file.attrs)
-            .then_some(resolved)
-            .ok_or(denied)
     }
 
     /// Returns one version or delete marker of a name; `None`: the latest. Errors as
     /// [`resolve`](Self::resolve).
     pub fn stat_version(&self, path: &DfsPath, id: Option<VersionId>) -> Result<FileInfo> {
-        let chain = self.chain(path, true)?;
-        let file = self.readable_version(path, &chain, chain.select(self.view, id)?)?;
-        VersionAccess::new(*self, &chain).info_with_id(file)
+        let (walk, chain) = self.chain(path, true)?;
+        let access = self.after(path, &walk);
+        let (chain, file) = select(access, chain, id)?;
+        let mut versions = VersionAccess::new(access, &chain);
+        let (action, subject) = versions.read_of(&file)?;
+        match denial_of_read(access, action, subject, id)? {
+            Some(reason) if !is_for_lifecycle(access, subject)? => Err(reason.at(path)),
+            denial => versions.info_with_id(file, denial.is_none()),
+        }
     }
 
     /// Returns the kept versions and delete markers of a name, newest first.
     ///
     /// # Errors
-    /// As [`lookup`](Self::lookup); `IsDir`; `NoReadPermission`.
+    /// As [`lookup`](Self::lookup); `IsDir`; `denied` unless the user may read one of them by its id.
     pub fn versions(&self, path: &DfsPath) -> Result<Vec<FileInfo>> {
-        let chain = self.chain(path, true)?;
-        let mut access = VersionAccess::new(*self, &chain);
-        let mut may_read_any = false;
+        let (walk, chain) = self.chain(path, true)?;
+        let access = self.after(path, &walk);
+        let mut with_any_tags = access;
+        with_any_tags.details.values.existing_tags = Fact::CheckedElsewhere;
+        with_any_tags.ensure(Action::ReadVersion, Subject::Name)?;
+        let chain = chain.map_err(|why| why.at(path))?;
+        let mut versions = VersionAccess::new(access, &chain);
+        let mut denial = versions.verdict(&chain.latest)?.denial;
         let mut all = Vec::new();
         for number in chain.numbers() {
             let file = chain.read(self.view, number)?;
-            may_read_any |= access.may_read(&file)?;
-            all.push(access.info(file)?);
+            let may_read = versions.verdict(&file)?.is_allowed();
+            denial = denial.filter(|_| !may_read);
+            all.push(versions.info(file, may_read)?);
         }
-        if may_read_any {
-            Ok(all)
-        } else {
-            Err(Reason::NoReadPermission.at(path))
-        }
+        denial.map_or(Ok(all), |reason| Err(reason.at(path)))
     }
 
     /// Returns the extended attributes of a directory or of a file's current version.
     ///
     /// # Errors
-    /// As [`lookup`](Self::lookup); `NoReadPermission`.
+    /// As [`lookup`](Self::lookup); `denied` unless the user may read the entry or its tags.
     pub fn xattrs(&self, path: &DfsPath) -> Result<Xattrs> {
-        let user = self.user;
-        let found = self.lookup(path)?;
-        let attrs = match found {
-            LookupResult::Dir { record, .. } => record.attrs,
-            LookupResult::File { file, .. } => file.attrs,
-            LookupResult::Junction { .. } => return Err(Reason::WrongShard.at(path)),
+        let (walk, found) = self.walk(path)?;
+        let access = self.after(path, &walk);
+        let (shown, id) = match found {
+            Ok(LookupResult::Dir { record, .. }) => (
+                access.shown_xattrs(record.inherited().subject())?,
+                record.attrs.xattrs,
+            ),
+            Ok(LookupResult::File { file, .. }) => (
+                access.shown_xattrs(Subject::File(&file))?,
+                file.attrs.xattrs,
+            ),
+            Ok(LookupResult::Junction { .. }) => return Err(Reason::WrongShard.at(path)),
+            Err(why) => return access.shown_xattrs(Subject::Name).and(Err(why.at(path))),
         };
-        if user.may(&attrs, READ) {
-            visible_xattrs(self.view, user, attrs.xattrs)
-        } else {
-            Err(Reason::NoReadPermission.at(path))
-        }
+        Ok(shown.select(self.user, blobs::xattrs(self.view, id)?))
     }
 }
 
-fn visible_xattrs(view: &dyn KeyspaceRead, user: &Principal, id: Option<BlobId>) -> Result<Xattrs> {
-    Ok(without_hidden(user, blobs::xattrs(view, id)?))
+/// Returns one version of what a walk has found. Only a user who could read it learns that it is missing.
+fn select(
+    access: PathAccess<'_>,
+    chain: Result<VersionChain, Reason>,
+    id: Option<VersionId>,
+) -> Result<(VersionChain, FileInfo)> {
+    let missing = |subject: Subject<'_>, why: Reason| -> Result<(VersionChain, FileInfo)> {
+        match denial_of_read(access, Action::Read, subject, id)? {
+            Some(reason) if !is_for_lifecycle(access, subject)? => Err(access.error(reason)),
+            _ => Err(access.error(why)),
+        }
+    };
+    let chain = match chain {
+        Ok(chain) => chain,
+        Err(why) => return missing(Subject::Name, why),
+    };
+    let Some(file) = chain.select(access.view, id)? else {
+        let current = chain.latest.version;
+        return missing(
+            Subject::File(&chain.latest),
+            Reason::NoSuchVersion { current },
+        );
+    };
+    Ok((chain, file))
 }
 
-/// Removes the extended attributes that only administrators see, unless the user is one.
-pub(super) fn without_hidden(user: &Principal, mut xattrs: Xattrs) -> Xattrs {
-    (xattrs.0).retain(|name, _| user.admin || !is_hidden_xattr(name));
-    xattrs
+/// Returns why a version may not be read. Either right to read opens the current one by its id.
+fn denial_of_read(
+    access: PathAccess<'_>,
+    action: Action,
+    subject: Subject<'_>,
+    id: Option<VersionId>,
+) -> Result<Option<Reason>> {
+    let denial = access.verdict(action, subject)?.denial;
+    if denial.is_some() && id.is_some() && access.may(Action::ReadVersion, subject)? {
+        return Ok(None);
+    }
+    Ok(denial)
+}
+
+/// Returns whether a run of lifecycle rules may examine a version, whose content it never reads.
+fn is_for_lifecycle(access: PathAccess<'_>, subject: Subject<'_>) -> Result<bool> {
+    Ok(access.verdict(Action::ReadTags, subject)?.result() == Ok(Rule::Lifecycle))
 }
 
 /// Describes the present state of a shard, which is `origin`.

@@ -9,13 +9,13 @@
 //! 2. Ids are easy to guess, so a path is returned only if the user could find it by listing.
 
 use crate::read::paths::{LookupResult, UserView};
-use crate::read::records::{dir_record, header, parent_link};
+use crate::read::records::{header, parent_link};
 use crate::read::trace::{STEP_ROWS_MAX, rows_after};
 use crate::read::unchecked::lookup;
 use crate::schema::records::{ChangeRow, Header, LoggedChange, ParentLink};
 use crate::schema::steps::Principal;
-use crate::state::permission::READ;
 use crate::state::resolve::strip_shard_prefix;
+use dfs_access::{Action, Subject};
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, Revision};
 use dfs_proto::Located;
@@ -172,7 +172,7 @@ pub fn probe(view: &dyn KeyspaceRead, user: &Principal, probe: &Probe) -> Result
     let link = parent_link(view)?;
     let prober = Prober {
         view,
-        user,
+        seen: UserView::new(view, user),
         probe,
         header: header(view)?,
         prefix: link.as_ref().map_or(String::new(), ParentLink::prefix),
@@ -194,7 +194,7 @@ pub fn probe(view: &dyn KeyspaceRead, user: &Principal, probe: &Probe) -> Result
 /// A probe in one state of a shard.
 struct Prober<'a> {
     view: &'a dyn KeyspaceRead,
-    user: &'a Principal,
+    seen: UserView<'a>,
     probe: &'a Probe,
     header: Header,
     link: Option<ParentLink>,
@@ -221,25 +221,18 @@ impl Prober<'_> {
         }))
     }
 
-    /// Returns whether the user may search the ancestors of a path that exists, and read those that
+    /// Returns whether the user may look up a path that exists, and list the ancestors that
     /// hold a name which the user did not send (rule 2).
     fn may_learn(&self, path: &DfsPath) -> Result<bool> {
-        let mut own_dirs = Vec::new();
-        match UserView::new(self.view, self.user).walk(path, |dir| own_dirs.push(dir)) {
-            Err(error) if error.code == Code::Denied => return Ok(false),
-            walked => drop(walked?),
-        }
-        let above = self.link.iter().flat_map(|link| &link.dirs);
-        let mut readable = Vec::from_iter(above.map(|step| self.user.may(&step.within, READ)));
-        for dir in own_dirs {
-            readable.push(self.user.may(&dir_record(self.view, dir)?.attrs, READ));
-        }
+        let (walk, _) = self.seen.walk(path)?;
+        let access = self.seen.after(path, &walk);
         let known = &self.probe.last_known;
         let from_start = path.names().zip(known.names());
         let from_end = path.names().rev().zip(known.names().rev());
         let start = from_start.take_while(|(new, old)| new == old).count();
         let end = path.depth() - from_end.take_while(|(new, old)| new == old).count();
-        Ok(readable.into_iter().take(end).skip(start).all(|may| may))
+        Ok(access.may(Action::Lookup, Subject::Name)?
+            && access.may_list_ancestors(Action::ListNames, start..end)?)
     }
 
     /// Reads some rows, from `upto` back, for leads.
@@ -251,7 +244,7 @@ impl Prober<'_> {
         let mut after = Revision(upto.0.saturating_sub(rows)).max(trimmed);
         let mut probed = Probed::default();
         for (revision, row) in rows_after(self.view, after, upto)?.into_iter().rev() {
-            if probed.leads.len() == STEP_LEADS_MAX {
+            if probed.leads.len() == STEP_LEADS_MAX || self.seen.is_spent() {
                 after = revision;
                 break;
             }
@@ -314,7 +307,7 @@ impl Prober<'_> {
             Fate::Moved(to) => When::After(self.header.group, revision).at(to).into(),
             Fate::Left(to) => When::Now.at(to).into(),
             Fate::Removed => Probed {
-                is_removed: match UserView::new(self.view, self.user).lookup(path) {
+                is_removed: match self.seen.lookup(path) {
                     Err(error) if error.code == Code::Corrupt => return Err(error),
                     found => !found.is_err_and(|error| error.code == Code::Denied),
                 },

@@ -4,7 +4,8 @@
 //! the protocol's types.
 //!
 //! - `records`: the header and other single records.
-//! - `paths`: path lookup and `stat`, with the permission checks of [`UserView`].
+//! - `decisions`: the access decisions about one path, and their cost; `explain`: reports them.
+//! - `paths`: path lookup and `stat`, as methods of [`UserView`].
 //! - `unchecked`: the same reads for the node itself.
 //! - `trace`: checks the permissions of what a client names by id, wherever it is by now.
 //! - `locate`: finds an entry by its id and a path that it once had.
@@ -20,6 +21,8 @@
 pub mod as_of;
 mod background;
 mod content;
+pub(crate) mod decisions;
+mod explain;
 mod listing;
 mod locate;
 mod metered;
@@ -44,6 +47,7 @@ pub use background::split_point::{nearest_half, range_by_load, range_by_size, sp
 pub use content::{
     ResolvedContent, has_live_pins, page_at, page_extents, page_index, splits_after, upload,
 };
+pub use explain::AccessQuery;
 pub use listing::list::{ListQuery, Listing, RangePage, TrashListing, page_limit};
 pub use listing::uploads::{UploadFilter, unfinished_upload, unfinished_uploads};
 pub use locate::{Probe, Probed, Search, probe};

@@ -1,7 +1,11 @@
-//! Pure: resolves a path to a file, directory or junction, checking the user's permissions on
-//! the way, and a directory to its path.
+//! Pure: resolves a path to a file, directory or junction, and a directory to its path.
+//!
+//! A walk passes closed directories, because an Allow or a public ACL may open what is behind them. So
+//! nothing that it finds, not even that a name is missing, is revealed before the read's own action is
+//! decided.
 
 use crate::delegations::has_writer_below;
+use crate::read::decisions::{PathAccess, Steps};
 use crate::read::records::{dir_record, header, owns_name, parent_link, root_inode};
 use crate::schema::keys;
 use crate::schema::links::without_names;
@@ -9,19 +13,25 @@ use crate::schema::records::{DirRecord, Entry, ParentLink, decode};
 use crate::schema::reject::corrupt_record;
 use crate::schema::steps::Principal;
 use crate::state::intents::has_path;
-use crate::state::permission::{Permissions, READ, SEARCH};
+use crate::state::permission::ancestors_of_root;
 use crate::state::resolve::{self, strip_shard_prefix};
 use crate::state::write_batch::{WriteBatch, has_intents};
 use crate::versioning::chain::VersionChain;
 use crate::versioning::markers;
+use dfs_access::{
+    Action, Ancestors, Bucket, Details, Permissions, SettingsStart, Subject, UnderPolicy,
+};
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    ChunkHash, ClusterIncarnation, DfsPath, ErasedVersions, FileId, FileInfo, FileVersion,
-    Generation, Gid, GroupId, ImportedFrom, Inode, Kind, S3Checksum, Uid,
+    Attrs, ChunkHash, ClusterIncarnation, DfsPath, DirOrigin, FileId, FileInfo, GroupId, Inode,
+    Name,
 };
 use dfs_proto::{DirInfo, EntryInfo, SubtreeTag};
 use dfs_store::KeyspaceRead;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
 
 /// The entry that a path resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,18 +59,46 @@ pub enum LookupResult {
 /// Passes every check.
 static UNCHECKED: Principal = Principal::NODE;
 
-/// One state of a shard, as one user may see it. Every read on behalf of a client is a method of
-/// this type.
-#[derive(Clone, Copy)]
+/// What a walk has passed.
+#[derive(Clone)]
+pub(crate) struct Walk {
+    pub ancestors: Rc<Ancestors>,
+    /// The directory for the path's last name; `None`: it is missing, or the path is the shard's root.
+    pub parent: Option<Inode>,
+    has_intents: bool,
+    /// See [`PathAccess::is_locked`].
+    is_locked: bool,
+}
+
+/// What is at a path, or why there is nothing.
+pub(crate) type Found = Result<LookupResult, Reason>;
+
+/// A directory that the user may list.
+pub(crate) struct ListedDir {
+    pub inode: Inode,
+    pub record: DirRecord,
+    pub ancestors: Rc<Ancestors>,
+}
+
+/// One state of a shard, as one user may see it during one request. Every read on behalf of a client is
+/// a method of this type.
 pub struct UserView<'a> {
-    pub(super) view: &'a dyn KeyspaceRead,
-    pub(super) user: &'a Principal,
+    pub(crate) view: &'a dyn KeyspaceRead,
+    pub(crate) user: &'a Principal,
+    pub(crate) steps: Steps,
+    /// The path of the previous parent with the walk to it. The paths of a batch mostly share it.
+    last_walk: RefCell<Option<(String, Walk)>>,
 }
 
 impl<'a> UserView<'a> {
     /// Returns the view of a user.
     pub fn new(view: &'a dyn KeyspaceRead, user: &'a Principal) -> UserView<'a> {
-        UserView { view, user }
+        UserView {
+            view,
+            user,
+            steps: Steps::default(),
+            last_walk: RefCell::default(),
+        }
     }
 
     /// Returns the view of the node itself, from which nothing is hidden.
@@ -68,246 +106,309 @@ impl<'a> UserView<'a> {
         UserView::new(view, &UNCHECKED)
     }
 
+    /// Returns whether the decisions so far were so costly that a page or a batch should end.
+    pub fn is_spent(&self) -> bool {
+        self.steps.is_spent()
+    }
+
+    /// Returns the user's access to a path with these ancestors.
+    pub(crate) fn at<'s>(&'s self, path: &'s str, ancestors: &'s Ancestors) -> PathAccess<'s> {
+        PathAccess {
+            view: self.view,
+            user: self.user,
+            steps: &self.steps,
+            path,
+            ancestors,
+            details: Details::default(),
+            is_locked: false,
+            present: None,
+        }
+    }
+
+    /// Returns the user's access to a path after the walk to it.
+    pub(crate) fn after<'s>(&'s self, path: &'s DfsPath, walk: &'s Walk) -> PathAccess<'s> {
+        PathAccess {
+            is_locked: walk.is_locked,
+            ..self.at(path.as_str(), &walk.ancestors)
+        }
+    }
+
+    /// Returns whether a path is at or below `top`, and the user may list each of `dirs` from there on.
+    pub(crate) fn may_list_from(
+        &self,
+        top: &DfsPath,
+        path: &DfsPath,
+        dirs: &Ancestors,
+    ) -> Result<bool> {
+        let access = self.at(path.as_str(), dirs);
+        Ok(path.is_at_or_below(top)
+            && access.may_list_ancestors(Action::List, top.depth()..dirs.count)?)
+    }
+
     /// Resolves a path.
     ///
     /// # Errors
-    /// `denied` unless the user may search every ancestor, in whichever shard; `not_found`;
-    /// `conflict` if a file is used as a directory; `redirect` below a junction or outside the
-    /// shard; `busy` while a component has an intent or the shard is frozen.
+    /// `denied` unless the user may look it up; `not_found`; `conflict` if a file is used as a
+    /// directory; `redirect` below a junction or outside the shard; `busy` while a component has an
+    /// intent or the shard is frozen.
     pub fn lookup(&self, path: &DfsPath) -> Result<LookupResult> {
-        self.walk(path, |_| {})
+        self.entry_for(path, Action::Lookup, Details::default())
     }
 
-    /// Like [`lookup`](Self::lookup), and passes each of the shard's directories on the path to
-    /// `visit`, from its root down.
-    pub(super) fn walk(
+    /// Like [`lookup`](Self::lookup), for a user who may take this action. A junction is returned to
+    /// everyone, because only its own shard can decide.
+    pub fn entry_for(
         &self,
         path: &DfsPath,
-        mut visit: impl FnMut(Inode),
+        action: Action,
+        details: Details<'_>,
     ) -> Result<LookupResult> {
+        let (walk, found) = self.walk(path)?;
+        let access = self.after(path, &walk).with(details);
+        let found = found.map_err(|why| access.failure(action, why))?;
+        match &found {
+            LookupResult::Dir { record, .. } => {
+                access.ensure(action, record.inherited().subject())?
+            }
+            LookupResult::File { file, .. } => access.ensure(action, Subject::File(file))?,
+            LookupResult::Junction { .. } => {}
+        }
+        Ok(found)
+    }
+
+    /// Follows a path as far as it exists. The caller must decide an action before it reveals anything.
+    ///
+    /// # Errors
+    /// `redirect` and `busy`, as [`lookup`](Self::lookup).
+    pub(crate) fn walk(&self, path: &DfsPath) -> Result<(Walk, Found)> {
         let view = self.view;
-        let intents = has_intents(view)?;
+        let parent_path = path.as_str().trim_end_matches(|it| it != '/');
+        if let Some((known, walk)) = &*self.last_walk.borrow()
+            && known == parent_path
+            && let Some((parent, name)) = walk.parent.zip(path.name())
+        {
+            return self.last_step(path, walk.clone(), parent, &name);
+        }
+        let has_intents = has_intents(view)?;
         let link = parent_link(view)?;
         let prefix = link.as_ref().map_or(String::new(), ParentLink::prefix);
-        if intents && !has_path(view)? || strip_shard_prefix(path.as_str(), &prefix).is_none() {
+        if has_intents && !has_path(view)? || strip_shard_prefix(path.as_str(), &prefix).is_none() {
             return Err(Reason::WrongShard.at(path));
         }
-        let user = self.user;
-        let denied = |reason: Reason| reason.at(path);
-        crate::state::permission::search_above(user, link.as_ref()).map_err(denied)?;
+        let mut walk = Walk {
+            ancestors: Rc::new(ancestors_of_root(link.as_ref())),
+            parent: None,
+            has_intents,
+            is_locked: false,
+        };
         let mut at = root_inode(view)?;
-        visit(at);
-        let names = path.names().zip(1_u16..).skip(prefix.matches('/').count());
-        let mut names = names.peekable();
+        let mut names = path
+            .names()
+            .zip(1_u16..)
+            .skip(walk.ancestors.count)
+            .peekable();
         while let Some((name, depth)) = names.next() {
-            if !user.admin {
-                let dir = dir_permissions(view, at)?;
-                user.search(dir, usize::from(depth - 1)).map_err(denied)?;
+            enter(view, Rc::make_mut(&mut walk.ancestors), at)?;
+            if names.peek().is_none() {
+                walk.parent = Some(at);
+                self.last_walk
+                    .replace(Some((parent_path.to_owned(), walk.clone())));
+                return self.last_step(path, walk, at, &name);
             }
-            if intents && view.get(&keys::intent(at, &name))?.is_some() {
-                return Err(Reason::NameLocked.at(path));
-            }
-            let bytes = view.get(&keys::entry(at, &name))?;
-            if bytes.is_none() && !owns_name(view, &header(view)?, at, &name)? {
-                return Err(Reason::WrongShard.at(path));
-            }
-            let is_last = names.peek().is_none();
-            match decode(&bytes.ok_or_else(|| Reason::NoSuchEntry.at(path))?)? {
-                Entry::Dir { inode, .. } => at = inode,
-                Entry::File {
-                    inode,
-                    old_versions,
-                    file,
-                } if is_last => {
-                    let found = LookupResult::File {
-                        inode,
-                        parent: at,
-                        old_versions,
-                        file: without_names(file),
-                    };
-                    return Ok(found);
-                }
-                Entry::Junction { inode, id, shard } if is_last => {
-                    return Ok(LookupResult::Junction { inode, id, shard });
-                }
-                Entry::File { file, .. } => {
+            match self.step(path, &mut walk, at, &name)? {
+                Some(Entry::Dir { inode, .. }) => at = inode,
+                Some(Entry::Junction { .. }) => return Err(Reason::WrongShard.at(path)),
+                Some(Entry::File { file, .. }) => {
                     let kind = file.kind();
-                    return Err(Reason::AncestorNotDir { depth, kind }.at(path));
+                    return Ok((walk, Err(Reason::AncestorNotDir { depth, kind })));
                 }
-                Entry::Junction { .. } => return Err(Reason::WrongShard.at(path)),
+                None => return Ok((walk, Err(Reason::NoSuchEntry))),
             }
-            visit(at);
         }
         let record = dir_record(view, at)?;
-        Ok(LookupResult::Dir { inode: at, record })
+        Ok((walk, Ok(LookupResult::Dir { inode: at, record })))
+    }
+
+    /// Returns an entry of the directory that a walk has just entered.
+    fn step(
+        &self,
+        path: &DfsPath,
+        walk: &mut Walk,
+        dir: Inode,
+        name: &Name,
+    ) -> Result<Option<Entry>> {
+        let view = self.view;
+        if walk.has_intents && view.get(&keys::intent(dir, name))?.is_some() {
+            if self.after(path, walk).may(Action::Lookup, Subject::Name)? {
+                return Err(Reason::NameLocked.at(path));
+            }
+            walk.is_locked = true;
+        }
+        let bytes = view.get(&keys::entry(dir, name))?;
+        if bytes.is_none() && !owns_name(view, &header(view)?, dir, name)? {
+            return Err(Reason::WrongShard.at(path));
+        }
+        bytes.map(|bytes| decode(&bytes)).transpose()
+    }
+
+    fn last_step(
+        &self,
+        path: &DfsPath,
+        mut walk: Walk,
+        parent: Inode,
+        name: &Name,
+    ) -> Result<(Walk, Found)> {
+        let found = match self.step(path, &mut walk, parent, name)? {
+            Some(Entry::Dir { inode, .. }) => {
+                let record = dir_record(self.view, inode)?;
+                Ok(LookupResult::Dir { inode, record })
+            }
+            Some(Entry::File {
+                inode,
+                old_versions,
+                file,
+            }) => Ok(LookupResult::File {
+                inode,
+                parent,
+                old_versions,
+                file: without_names(file),
+            }),
+            Some(Entry::Junction { inode, id, shard }) => {
+                Ok(LookupResult::Junction { inode, id, shard })
+            }
+            None => Err(Reason::NoSuchEntry),
+        };
+        Ok((walk, found))
     }
 
     /// Returns the attributes of the entry at a path, without those that describe content which the
     /// user may not read. Errors as [`lookup`](Self::lookup).
     pub fn stat(&self, path: &DfsPath) -> Result<EntryInfo> {
-        let user = self.user;
-        match self.lookup(path)? {
+        let (walk, found) = self.walk(path)?;
+        let access = self.after(path, &walk);
+        // Whoever may read or list an entry may look it up, so one decision is usually enough.
+        match found.map_err(|why| access.failure(Action::Lookup, why))? {
             LookupResult::Dir { inode, record } => {
                 let header = header(self.view)?;
-                let mut dir = dir_info(user, header.group, inode, record);
+                let own = record.inherited();
+                let mut dir = dir_info(access, header.group, inode, record)?;
+                if !dir.is_readable() {
+                    access.ensure(Action::Lookup, own.subject())?;
+                }
                 // The validator would not cover queued changes.
                 if has_writer_below(self.view, &header, path)? {
                     dir.set_subtree_tag(None);
                 }
                 Ok(EntryInfo::Dir(dir))
             }
-            LookupResult::File { file, .. } => Ok(EntryInfo::File(file_info(user, file))),
+            LookupResult::File { file, .. } => {
+                let may_read = access.may(Action::Read, Subject::File(&file))?;
+                if !may_read {
+                    access.ensure(Action::Lookup, Subject::File(&file))?;
+                }
+                access.file_info(file, may_read).map(EntryInfo::File)
+            }
             LookupResult::Junction { .. } => Err(Reason::WrongShard.at(path)),
         }
     }
 
-    /// Returns a directory that the user may list, and the principal for further checks. Errors as
-    /// [`lookup`](Self::lookup), `conflict` for a file.
-    pub(super) fn readable_dir(&self, path: &DfsPath) -> Result<(Inode, DirRecord, &'a Principal)> {
-        let user = self.user;
-        let reason = match self.lookup(path)? {
-            LookupResult::Dir { inode, record } if user.may(&record.attrs, READ) => {
-                return Ok((inode, record, user));
-            }
-            LookupResult::Dir { .. } => Reason::NoReadPermission,
-            LookupResult::File { file, .. } => Reason::NotDir { kind: file.kind() },
-            LookupResult::Junction { .. } => Reason::WrongShard,
-        };
-        Err(reason.at(path))
+    /// Returns a directory whose names the user may list. Errors as [`dir_for`](Self::dir_for).
+    pub(super) fn readable_dir(&self, path: &DfsPath) -> Result<ListedDir> {
+        self.dir_for(path, Action::ListNames, Details::default())
     }
 
-    /// Returns the versions of a file or, `with_markers`, also those behind the name's delete marker.
-    /// Errors as [`lookup`](Self::lookup), `conflict` for a directory.
-    pub(super) fn chain(&self, path: &DfsPath, with_markers: bool) -> Result<VersionChain> {
-        let error = match self.lookup(path) {
+    /// Returns a directory on which the user may take an action. Errors as [`lookup`](Self::lookup),
+    /// `conflict` for a file.
+    pub(super) fn dir_for(
+        &self,
+        path: &DfsPath,
+        action: Action,
+        details: Details<'_>,
+    ) -> Result<ListedDir> {
+        let (walk, found) = self.walk(path)?;
+        let access = self.after(path, &walk).with(details);
+        let why = match found {
+            Ok(LookupResult::Dir { inode, record }) => {
+                access.ensure(action, record.inherited().subject())?;
+                let ancestors = walk.ancestors;
+                return Ok(ListedDir {
+                    inode,
+                    record,
+                    ancestors,
+                });
+            }
+            Ok(LookupResult::File { file, .. }) => {
+                let why = Reason::NotDir { kind: file.kind() };
+                // `ls` and `find` go on with a stat.
+                if self
+                    .after(path, &walk)
+                    .may(Action::Lookup, Subject::File(&file))?
+                {
+                    return Err(why.at(path));
+                }
+                why
+            }
+            Ok(LookupResult::Junction { .. }) => return Err(Reason::WrongShard.at(path)),
+            Err(why) => why,
+        };
+        Err(access.failure(action, why))
+    }
+
+    /// Like [`walk`](Self::walk), and finds the versions of a file or, `with_markers`, also those behind
+    /// the name's delete marker.
+    pub(super) fn chain(
+        &self,
+        path: &DfsPath,
+        with_markers: bool,
+    ) -> Result<(Walk, Result<VersionChain, Reason>)> {
+        let (walk, found) = self.walk(path)?;
+        let why = match found {
             Ok(LookupResult::File {
                 inode,
                 old_versions,
                 file,
                 ..
             }) => {
-                return Ok(VersionChain {
+                let chain = VersionChain {
                     inode,
                     old_versions,
                     latest: file,
-                });
+                };
+                return Ok((walk, Ok(chain)));
             }
-            Ok(LookupResult::Dir { .. } | LookupResult::Junction { .. }) => Reason::IsDir.at(path),
-            Err(error) if error.is(Reason::NoSuchEntry) => error,
-            Err(error) => return Err(error),
+            Ok(LookupResult::Dir { .. } | LookupResult::Junction { .. }) => Reason::IsDir,
+            Err(why) => why,
         };
         if with_markers
-            && let Some((parent, name)) = path.parent().zip(path.name())
-            && let Ok(LookupResult::Dir { inode, .. }) = self.lookup(&parent)
-            && let Some(marker) = markers::find(self.view, inode, &name)?
+            && let Some((parent, name)) = walk.parent.zip(path.name())
+            && let Some(marker) = markers::find(self.view, parent, &name)?
         {
-            return VersionChain::of(marker.row.entry).ok_or(error);
+            return Ok((walk, VersionChain::of(marker.row.entry).ok_or(why)));
         }
-        Err(error)
-    }
-
-    /// Returns the version of a chain that a lookup has `found`, if the user may read it.
-    pub(super) fn readable_version(
-        &self,
-        path: &DfsPath,
-        chain: &VersionChain,
-        found: Option<FileInfo>,
-    ) -> Result<FileInfo> {
-        let current = chain.latest.version;
-        match found {
-            Some(file) if VersionAccess::new(*self, chain).may_read(&file)? => Ok(file),
-            None if may_read(self.user, &chain.latest) => {
-                Err(Reason::NoSuchVersion { current }.at(path))
-            }
-            _ => Err(Reason::NoReadPermission.at(path)),
-        }
+        Ok((walk, Err(why)))
     }
 }
 
-/// Decides what a user may read of the versions of one name.
-pub(super) struct VersionAccess<'a> {
-    seen: UserView<'a>,
-    chain: &'a VersionChain,
-    /// The file of the previous version, and whether the user may read its guard.
-    guard: (FileId, bool),
-}
-
-impl<'a> VersionAccess<'a> {
-    pub fn new(seen: UserView<'a>, chain: &'a VersionChain) -> VersionAccess<'a> {
-        let guard = (chain.latest.attrs.id, may_read(seen.user, &chain.latest));
-        VersionAccess { seen, chain, guard }
-    }
-
-    /// Returns whether both the version and its [guard](VersionChain::guard_of) let the user read. In a
-    /// versioned tree an old version's owner always may, because its mode can no longer be changed.
-    pub fn may_read(&mut self, file: &FileInfo) -> Result<bool> {
-        let UserView { view, user } = self.seen;
-        let is_old = file.version != self.chain.latest.version;
-        if is_old && self.chain.is_versioned() && user.owns(&file.attrs) {
-            return Ok(true);
-        }
-        if self.guard.0 != file.attrs.id {
-            self.guard = (
-                file.attrs.id,
-                may_read(user, &self.chain.guard_of(view, file)?),
-            );
-        }
-        Ok(self.guard.1 && may_read(user, file))
-    }
-
-    /// Returns what a list of versions shows: all but the digests of unreadable content.
-    pub fn info(&mut self, mut file: FileInfo) -> Result<FileInfo> {
-        if !self.may_read(&file)? {
-            file.content_hash = None;
-            file.attrs.extensions.take::<S3Checksum>();
-            file.attrs.extensions.take::<ImportedFrom>();
-        }
-        Ok(file)
-    }
-
-    /// Like [`info`](Self::info), with what the version's id needs.
-    pub fn info_with_id(&mut self, file: FileInfo) -> Result<FileInfo> {
-        let mut file = self.info(file)?;
-        file.attrs.extensions.take::<ErasedVersions>();
-        file.attrs.extensions.set(&self.chain.latest.history());
-        Ok(file)
-    }
-}
-
-/// Reads the owner and mode of a directory. Each component of every path costs this, so the rest of
-/// the [`DirRecord`] is not decoded.
-fn dir_permissions(view: &dyn KeyspaceRead, dir: Inode) -> Result<Permissions> {
-    type Start<'a> = (Inode, Option<&'a str>, FileId, Uid, Gid, u16);
+/// Continues a walk into a directory. Each component of every path costs this, so it decodes only the
+/// start of the [`DirRecord`].
+fn enter(view: &dyn KeyspaceRead, ancestors: &mut Ancestors, dir: Inode) -> Result<()> {
+    type Start<'a> = (Inode, Option<&'a str>, Attrs, DirOrigin, SettingsStart);
     let raw = view.get(&keys::dir(dir))?;
     let raw = raw.ok_or_else(|| corrupt_record(format!("directory {dir} has no record")))?;
-    let ((.., uid, gid, mode), _) = codec::decode_start::<Start<'_>>(&raw)?;
-    Ok(Permissions {
-        uid,
-        gid,
-        mode,
-        acl: None,
-    })
+    let ((.., attrs, _, settings), _) = codec::decode_start::<Start<'_>>(&raw)?;
+    let settings = match settings.complete() {
+        Some(settings) => settings,
+        None => decode::<DirRecord>(&raw)?.settings,
+    };
+    ancestors.enter(Permissions::from(&attrs), &settings);
+    Ok(())
 }
 
-/// Returns whether a version's own mode lets the user read it. That of a symbolic link is ignored,
-/// as in Linux.
-pub(super) fn may_read(user: &Principal, file: &FileInfo) -> bool {
-    user.may(&file.attrs, READ) || file.kind() == Kind::Symlink
-}
-
-/// Returns what the user may know about a version. A hash or checksum would let the user test a
-/// guess of the content.
-pub(super) fn file_info(user: &Principal, mut file: FileInfo) -> FileInfo {
-    if !may_read(user, &file) {
-        file.content_hash = None;
-        file.attrs.extensions.clear_content_fields();
-        if !user.may_see_etag(&file.attrs) {
-            file.version = FileVersion(0);
-            file.attr_changes = 0;
-            file.attrs.extensions.take::<Generation>();
-        }
-    }
-    without_names(file)
+/// Returns the ancestors of the entries of a directory, from its own.
+pub(super) fn inside(ancestors: &Ancestors, dir: &DirRecord) -> Ancestors {
+    let mut inside = ancestors.clone();
+    inside.enter(Permissions::from(&dir.attrs), &dir.settings);
+    inside
 }
 
 /// Returns the path of a directory. Returns `None` if it belongs to another shard or was removed,
@@ -329,12 +430,13 @@ pub fn dir_path(view: &dyn KeyspaceRead, dir: Inode) -> Result<Option<DfsPath>> 
 
 /// Returns what the user may know about a directory whose record is from `shard`.
 pub(super) fn dir_info(
-    user: &Principal,
+    access: PathAccess<'_>,
     shard: GroupId,
     inode: Inode,
     record: DirRecord,
-) -> DirInfo {
-    let tag = subtree_tag(shard, inode, &record);
+) -> Result<DirInfo> {
+    let own = record.inherited();
+    let tag = subtree_tag(shard, inode, &record, access.ancestors);
     let policy = record.settings.policy;
     let quota = record.settings.quota;
     let origin = record.origin;
@@ -343,7 +445,10 @@ pub(super) fn dir_info(
     let stats = record.shown_stats();
     let version = record.version;
     let mut dir = DirInfo::new(record.into_shown_attrs(), version, stats);
-    if user.may(&dir.attrs, READ | SEARCH) {
+    if access.has_policy(own.subject()) {
+        dir.attrs.extensions.set(&UnderPolicy);
+    }
+    if access.may(Action::List, own.subject())? {
         dir.set_subtree_tag(tag);
     } else {
         dir.withhold_stats();
@@ -353,7 +458,12 @@ pub(super) fn dir_info(
     dir.set_origin(origin);
     dir.set_has_markers(has_markers && dir.is_readable());
     dir.set_without_ranges(has_ranges.then_some(shard));
-    dir
+    Ok(dir)
+}
+
+/// Returns what a validator must cover of the buckets above it: their documents decide what a user sees.
+pub(super) fn bucket_digests(ancestors: &Ancestors) -> BTreeSet<[u8; 32]> {
+    ancestors.buckets.iter().map(Bucket::digest).collect()
 }
 
 /// Returns the validator of a subtree; `None` if it has junctions, behind which changes go unseen.
@@ -361,7 +471,12 @@ pub(super) fn dir_info(
 /// An inode and the revision of the newest change below it name one state: a split carries both
 /// over, a merge or a move to another shard allocates a new inode, and a recovery skips the
 /// revisions that it has lost. The subtree checksum would let a user test a guess of private data.
-fn subtree_tag(shard: GroupId, inode: Inode, dir: &DirRecord) -> Option<SubtreeTag> {
+fn subtree_tag(
+    shard: GroupId,
+    inode: Inode,
+    dir: &DirRecord,
+    ancestors: &Ancestors,
+) -> Option<SubtreeTag> {
     if dir.stats.junctions > 0 {
         return None;
     }
@@ -374,6 +489,7 @@ fn subtree_tag(shard: GroupId, inode: Inode, dir: &DirRecord) -> Option<SubtreeT
         dir.newest.revision,
         dir.attrs.ctime,
         dir.stats.entries,
+        bucket_digests(ancestors),
     );
     let hash = codec::with_encoded(&state, ChunkHash::of).0;
     Some(SubtreeTag(

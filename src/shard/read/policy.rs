@@ -16,18 +16,22 @@ impl UserView<'_> {
     /// Errors as [`lookup`](Self::lookup).
     pub fn policies(&self, path: &DfsPath) -> Result<Vec<(DfsPath, Policy)>> {
         let view = self.view;
-        let mut own = Vec::new();
-        if let LookupResult::Junction { .. } = self.walk(path, |dir| own.push(dir))? {
-            return Err(Reason::WrongShard.at(path));
-        }
+        let (mut dir, depth) = match self.lookup(path)? {
+            LookupResult::Dir { inode, .. } => (inode, path.depth()),
+            LookupResult::File { parent, .. } => (parent, path.depth() - 1),
+            LookupResult::Junction { .. } => return Err(Reason::WrongShard.at(path)),
+        };
         let above = parent_link(view)?.map_or(Vec::new(), |link| link.dirs);
         let mut policies: Vec<Policy> = above
             .iter()
             .map(|step| step.within.settings.policy)
             .collect();
-        for dir in own {
-            policies.push(dir_record(view, dir)?.settings.policy);
+        for _ in above.len()..=depth {
+            let record = dir_record(view, dir)?;
+            policies.push(record.settings.policy);
+            dir = record.parent;
         }
+        policies[above.len()..].reverse();
         let paths: Vec<_> = std::iter::successors(Some(path.clone()), DfsPath::parent).collect();
         let all = paths.into_iter().rev().zip(policies);
         Ok(all.filter(|(_, own)| *own != Policy::default()).collect())

@@ -1,11 +1,12 @@
 //! Pure: reads the quotas on a path, and lists those below it.
 
 use crate::quotas::DirUsage;
+use crate::read::decisions::path_in;
 use crate::read::metered::Metered;
 use crate::read::paths::{LookupResult, UserView};
-use crate::state::permission::{READ, SEARCH};
 use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
+use dfs_access::{Action, Subject};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Inode};
 
@@ -17,17 +18,19 @@ impl UserView<'_> {
     /// Errors as [`lookup`](Self::lookup).
     pub fn quotas(&self, path: &DfsPath) -> Result<Vec<DirUsage>> {
         let inode = match self.lookup(path)? {
-            LookupResult::Dir { inode, record } => {
-                self.user
-                    .search(&record.attrs, path.depth())
-                    .map_err(|why| why.at(path))?;
-                inode
-            }
+            LookupResult::Dir { inode, .. } => inode,
             LookupResult::File { parent, .. } => parent,
             LookupResult::Junction { .. } => return Err(Reason::WrongShard.at(path)),
         };
         let batch = &mut WriteBatch::new(self.view)?;
         let dir = resolve::live_dir(batch, inode)?.ok_or_else(|| Reason::NoSuchEntry.at(path))?;
+        if dir.depth == path.depth() {
+            let any_name = path_in(path.as_str(), "*");
+            let verdict = self
+                .at(&any_name, &dir.ancestors)
+                .verdict(Action::Lookup, Subject::Name)?;
+            verdict.result().map_err(|why| why.at(path))?;
+        }
         dir.quotas
             .iter()
             .rev()
@@ -53,22 +56,17 @@ impl UserView<'_> {
         let indexed = batch.indexed_dirs(from.unwrap_or(Inode(0)), SCANNED_DIRS_MAX + 1)?;
         let mut found = Vec::new();
         for (scanned, inode) in root.into_iter().chain(indexed).enumerate() {
-            if scanned == SCANNED_DIRS_MAX || metered.is_spent() {
+            if scanned == SCANNED_DIRS_MAX || metered.is_spent() || self.is_spent() {
                 return Ok((found, Some(inode)));
             }
             let Some(dir) = resolve::live_dir(batch, inode)? else {
                 continue;
             };
-            let mut between = dir
-                .ancestors
-                .restricted
-                .iter()
-                .filter(|(depth, _)| *depth >= top.depth());
-            if let Some(quota) = dir.quotas.last().filter(|quota| quota.inode == inode)
-                && between.all(|(_, dir)| self.user.may(dir, READ | SEARCH))
-            {
+            if let Some(quota) = dir.quotas.last().filter(|quota| quota.inode == inode) {
                 let usage = DirUsage::read(batch, &dir, quota)?;
-                found.extend(usage.path.is_at_or_below(top).then_some(usage));
+                if self.may_list_from(top, &usage.path, &dir.ancestors)? {
+                    found.push(usage);
+                }
             }
         }
         Ok((found, None))

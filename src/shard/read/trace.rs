@@ -8,20 +8,21 @@
 //! 1. A trace grants access only after it has found the file's id at a path and checked that path,
 //!    or found the row that removed the file. If the rows that it needs are gone, it grants nothing.
 //! 2. A removed file has no mode to check. It stays readable unless its attributes changed between
-//!    the previous check and its removal, or the user may not search its last path.
+//!    the previous check and its removal, or the user may not read at its last path.
 
 use crate::read::as_of::{ReadProgress, SnapshotQuery, start_reads};
 use crate::read::content::seen_at;
-use crate::read::paths::{UserView, VersionAccess, dir_path};
+use crate::read::decisions::{VersionAccess, path_in};
+use crate::read::paths::{UserView, dir_path, inside};
 use crate::read::records::{dir_record, header, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{ChangeRow, Header, LoggedChange, ParentLink, Upload, decode};
 use crate::schema::reject::corrupt_record;
 use crate::schema::steps::Principal;
 use crate::state::intents::has_path;
-use crate::state::permission::{READ, SEARCH};
 use crate::state::resolve::strip_shard_prefix;
 use crate::state::versions;
+use dfs_access::{Action, Subject};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, Inode, Revision, Timestamp, TxnId, WallTime};
 use dfs_proto::{OpenFile, Origin, SeenAt};
@@ -197,9 +198,9 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
     if trace.file.path.is_snapshot_path() {
         return reopen_in_snapshot(view, user, trace.file);
     }
-    match may_still_read(UserView::new(view, user), &trace.file) {
+    let reader = UserView::new(view, user);
+    match may_still_read(&reader, &trace.file) {
         Ok(Some(is_readable)) => {
-            revoke_if_denied(UserView::new(view, user).lookup(&trace.file.path))?;
             trace.file.seen = Some(now);
             return if is_readable {
                 Ok(Traced::Allowed(trace.file))
@@ -217,32 +218,49 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
         (Some(seen), _) => follow(view, &header, &prefix, seen, trace),
         (None, Some(arrival)) => find_arrival(view, &header, &prefix, now, arrival, trace),
         (None, None) => {
-            revoke_if_denied(UserView::new(view, user).lookup(&trace.file.path))?;
+            let path = &trace.file.path;
+            let (walk, _) = reader.walk(path)?;
+            if !reader
+                .after(path, &walk)
+                .may(action_of(&trace.file), Subject::Name)?
+            {
+                return Err(Reason::ReadRevoked.into());
+            }
             Ok(Traced::Allowed(trace.file))
         }
     }
 }
 
-/// Returns whether the modes permit reading the open version; `None` unless its file is still at its
-/// path, or behind a delete marker there. A version that is no longer kept has the mode of the latest.
-fn may_still_read(seen: UserView<'_>, open: &OpenFile) -> Result<Option<bool>> {
-    let chain = UserView::unchecked(seen.view).chain(&open.path, true)?;
+/// Returns whether the user may read the open version; `None` unless its file is still at its path, or
+/// behind a delete marker there. A version that is no longer kept has the mode of the latest.
+fn may_still_read(seen: &UserView<'_>, open: &OpenFile) -> Result<Option<bool>> {
+    let (walk, Ok(chain)) = UserView::unchecked(seen.view).chain(&open.path, true)? else {
+        return Ok(None);
+    };
     let old = versions::find(seen.view, chain.inode, open.content.version)?;
     let file = old.as_ref().map_or(&chain.latest, |old| &old.file);
-    (file.attrs.id == open.id)
-        .then(|| VersionAccess::new(seen, &chain).may_read(file))
-        .transpose()
+    if file.attrs.id != open.id {
+        return Ok(None);
+    }
+    let access = seen.after(&open.path, &walk);
+    let mut versions = VersionAccess::new(access, &chain);
+    let (_, subject) = versions.read_of(file)?;
+    let may_read = |file| access.may(Action::Read, Subject::File(file));
+    // A new version does not end the read of a user who has no right to old ones.
+    let goes_on = match subject {
+        _ if !open.was_current => false,
+        Subject::OldVersion { file, guard } => may_read(file)? && may_read(guard)?,
+        _ => may_read(file)?,
+    };
+    Ok(Some(goes_on || access.may(Action::ReadVersion, subject)?))
 }
 
-/// Ignores that a path leads nowhere, but not that the user may not follow it.
-fn revoke_if_denied<T>(checked: Result<T>) -> Result<()> {
-    match checked {
-        Ok(_) => Ok(()),
-        Err(error) => match error.code {
-            Code::NotFound | Code::Conflict => Ok(()),
-            Code::Denied => Err(Reason::ReadRevoked.into()),
-            _ => Err(error),
-        },
+/// Returns the action with which a file was opened.
+fn action_of(open: &OpenFile) -> Action {
+    if open.was_current {
+        Action::Read
+    } else {
+        Action::ReadVersion
     }
 }
 
@@ -399,22 +417,36 @@ fn joined(ancestor: &str, rest: &str) -> Result<DfsPath> {
 pub fn may_find_dir(view: &dyn KeyspaceRead, user: &Principal, dir: Inode) -> Result<bool> {
     let path = dir_path(view, dir)?.ok_or(Reason::PreparationOutdated)?;
     let uploads = keys::rows_of(keys::UPLOADS, dir);
-    let mut has_upload = false;
-    view.scan(&uploads, keys::after(&uploads).as_deref(), &mut |_, row| {
-        has_upload = decode::<Upload>(row)?.user == user.uid;
-        Ok(!has_upload)
-    })?;
-    let wanted = if has_upload { SEARCH } else { READ | SEARCH };
-    let above = parent_link(view)?.map_or(Vec::new(), |link| link.dirs);
-    let mut is_allowed = above.iter().all(|step| user.may(&step.within, wanted));
-    let mut at = dir_record(view, dir)?;
-    for _ in above.len()..path.depth() {
-        at = dir_record(view, at.parent)?;
-        is_allowed &= user.may(&at.attrs, wanted);
+    let mut own_upload = None;
+    view.scan(
+        &uploads,
+        keys::after(&uploads).as_deref(),
+        &mut |key, row| {
+            if decode::<Upload>(row)?.user == user.uid {
+                own_upload = Some(keys::name_of(key)?);
+            }
+            Ok(own_upload.is_none())
+        },
+    )?;
+    let seen = UserView::new(view, user);
+    let (walk, _) = seen.walk(&path)?;
+    if let Some(name) = own_upload {
+        let target = path_in(path.as_str(), name.as_str());
+        let ancestors = inside(&walk.ancestors, &dir_record(view, dir)?);
+        if !seen
+            .at(&target, &ancestors)
+            .may(Action::Lookup, Subject::Name)?
+        {
+            return Err(Reason::NoParentWritePermission.into());
+        }
+        return Ok(true);
     }
-    if has_upload && !is_allowed {
-        Err(Reason::NoParentWritePermission.into())
-    } else {
-        Ok(is_allowed)
-    }
+    let top = user
+        .scope
+        .as_ref()
+        .map_or_else(DfsPath::root, |scope| scope.prefix.clone());
+    Ok(seen
+        .after(&path, &walk)
+        .may(Action::Lookup, Subject::DirName)?
+        && seen.may_list_from(&top, &path, &walk.ancestors)?)
 }

@@ -17,12 +17,14 @@ pub struct ChangeDetails {
     pub moved: Option<Moved>,
 }
 
-/// A directory that some user may not list or search.
+/// A directory that some user may not list or search, or that has a policy or an S3 ACL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guard {
     /// Number of components of its absolute path.
     pub depth: u16,
     pub permissions: Permissions,
+    /// It had a policy or an S3 ACL, so its permissions alone do not decide.
+    pub has_rules: bool,
 }
 
 /// An entry that existed before it got the row's path, or still exists after it lost it.

@@ -8,10 +8,10 @@ use crate::schema::keys;
 use crate::schema::records::{ChangeRow, LoggedChange, encode};
 use crate::schema::reject::corrupt_record;
 use crate::state::caller::Caller;
-use crate::state::permission::Permissions;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
+use dfs_access::{Ancestors, Permissions};
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::types::{FileId, Revision, Timestamp};
@@ -32,7 +32,7 @@ pub(crate) fn record(
     location: &EntryLocation,
     change: LoggedChange,
 ) -> Stamp {
-    let guards = guards(location.restricted_dirs());
+    let guards = guards(location.ancestors());
     let moved = None;
     let details = ChangeDetails { guards, moved };
     write(batch, caller, id, location.path(), change, details)
@@ -47,7 +47,7 @@ pub(crate) fn record_move(
     change: LoggedChange,
     moved: Moved,
 ) -> Stamp {
-    let guards = guards(location.restricted_dirs());
+    let guards = guards(location.ancestors());
     let moved = Some(moved);
     let details = ChangeDetails { guards, moved };
     write(batch, caller, id, location.path(), change, details)
@@ -61,20 +61,35 @@ pub(crate) fn record_root(
     change: LoggedChange,
 ) -> Result<Stamp> {
     let root = resolve::root_dir(batch)?;
-    let mut guards = guards(&root.ancestors.restricted);
+    let mut guards = guards(&root.ancestors);
     guards.retain(|guard| usize::from(guard.depth) < root.depth);
     let moved = None;
     let details = ChangeDetails { guards, moved };
     Ok(write(batch, caller, id, String::new(), change, details))
 }
 
-/// Returns the stored form of [`EntryLocation::restricted_dirs`].
-pub(crate) fn guards(restricted: &[(usize, Permissions)]) -> Vec<Guard> {
-    let guard = |(depth, permissions): &(usize, Permissions)| Guard {
-        depth: u16::try_from(*depth).unwrap_or(u16::MAX),
-        permissions: permissions.clone(),
+/// Returns what a row stores of the ancestors of its path, from the top down.
+pub(crate) fn guards(ancestors: &Ancestors) -> Vec<Guard> {
+    let guard = |depth: usize, permissions, has_rules| Guard {
+        depth: u16::try_from(depth).unwrap_or(u16::MAX),
+        permissions,
+        has_rules,
     };
-    restricted.iter().map(guard).collect()
+    let restricted = ancestors.restricted.iter();
+    let mut guards = Vec::from_iter(restricted.map(|(depth, it)| guard(*depth, it.clone(), false)));
+    let buckets = ancestors.buckets.iter();
+    for bucket in buckets.filter(|it| it.documents().decide_access()) {
+        let open = Permissions {
+            uid: bucket.owner,
+            mode: 0o555,
+            ..Permissions::default()
+        };
+        match guards.binary_search_by_key(&bucket.depth, |it| it.depth.into()) {
+            Ok(at) => guards[at].has_rules = true,
+            Err(at) => guards.insert(at, guard(bucket.depth, open, true)),
+        }
+    }
+    guards
 }
 
 fn write(

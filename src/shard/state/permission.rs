@@ -11,7 +11,7 @@ use dfs_access::policy::Fact;
 use dfs_access::{
     Action, Ancestors, Details, Principal, Rule, Subject, TAGS_XATTR, Target, Verdict,
 };
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::Result;
 use dfs_store::KeyspaceRead;
 
 pub use dfs_access::{Permissions, READ, SEARCH, SET_GID, STICKY, WRITE};
@@ -138,10 +138,4 @@ impl From<&Inherited> for Permissions {
     fn from(dir: &Inherited) -> Permissions {
         dir.permissions.clone()
     }
-}
-
-/// Checks search permission on all directories above a shard's root.
-pub(crate) fn search_above(user: &Principal, link: Option<&ParentLink>) -> Result<(), Reason> {
-    let steps = link.iter().flat_map(|link| &link.dirs);
-    (steps.enumerate()).try_for_each(|(depth, step)| user.search(&step.within, depth))
 }

@@ -79,11 +79,6 @@ impl EntryLocation {
         &self.dir.ancestors
     }
 
-    /// Returns the ancestors that some user may not search or list, with their depths.
-    pub fn restricted_dirs(&self) -> &[(usize, Permissions)] {
-        &self.dir.ancestors.restricted
-    }
-
     /// Returns the quotas of its ancestors, from `/` down.
     pub fn quotas(&self) -> &[DirQuota] {
         &self.dir.quotas

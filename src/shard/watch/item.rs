@@ -1,22 +1,18 @@
 //! Pure: what one change row means for a watcher.
 //!
-//! A user is shown a path only if the directories above it, with their modes as of the change, let
-//! that user list it. A rename with one visible end is shown as a creation or a removal.
+//! A rename with one visible end is shown as a creation or a removal.
 
-use crate::schema::command::Principal;
 use crate::schema::history::{ChangeDetails, Guard, Moved, OtherEnd};
 use crate::schema::records::{ChangeRow, LoggedChange};
-use crate::state::permission::{READ, SEARCH};
-use dfs_core::error::WatchEnd;
+use crate::watch::access::WatchAccess;
+use dfs_core::error::{Result, WatchEnd};
 use dfs_core::types::{DfsPath, FileId, Kind};
 use dfs_proto::watch::{Boundary, EntryChange, EventKind, Item, Pairing, Relation, WatchScope};
 
 /// One user's watch of one shard, while that shard has one path.
 pub(super) struct Watcher<'a> {
-    user: &'a Principal,
+    access: &'a WatchAccess<'a>,
     scope: &'a WatchScope,
-    /// Number of components of the watched path.
-    depth: usize,
     prefix: &'a str,
 }
 
@@ -40,19 +36,22 @@ fn arrival(kind: Kind) -> EventKind {
 }
 
 impl<'a> Watcher<'a> {
-    pub fn new(user: &'a Principal, scope: &'a WatchScope, prefix: &'a str) -> Watcher<'a> {
-        let depth = scope.path.depth();
+    pub fn new(access: &'a WatchAccess<'a>, scope: &'a WatchScope, prefix: &'a str) -> Watcher<'a> {
         Watcher {
-            user,
+            access,
             scope,
-            depth,
             prefix,
         }
     }
 
     /// Sets the change, the pairing and the boundary of a row's item.
-    pub fn describe(&self, row: &ChangeRow, details: &ChangeDetails, item: &mut Item) {
-        let here = self.end(&row.path, &details.guards);
+    pub fn describe(
+        &self,
+        row: &ChangeRow,
+        details: &ChangeDetails,
+        item: &mut Item,
+    ) -> Result<()> {
+        let here = self.end(&row.path, &details.guards)?;
         if let Some(moved) = &details.moved {
             return self.describe_move(row, moved, here, item);
         }
@@ -90,9 +89,16 @@ impl<'a> Watcher<'a> {
             }
             _ => {}
         }
+        Ok(())
     }
 
-    fn describe_move(&self, row: &ChangeRow, moved: &Moved, here: End, item: &mut Item) {
+    fn describe_move(
+        &self,
+        row: &ChangeRow,
+        moved: &Moved,
+        here: End,
+        item: &mut Item,
+    ) -> Result<()> {
         let id = row.id;
         let kind = moved.kind;
         let (is_source, exchanged) = match row.change {
@@ -106,7 +112,7 @@ impl<'a> Watcher<'a> {
                 LoggedChange::Renamed { from: path, .. }
                 | LoggedChange::Exchanged { with: path, .. },
             ) => {
-                let there = self.end(path, guards);
+                let there = self.end(path, guards)?;
                 let relation = there.relation;
                 (Some(there), Some(relation))
             }
@@ -123,7 +129,7 @@ impl<'a> Watcher<'a> {
         };
         if let Some(why) = ends {
             item.boundary = Some(Boundary::Ended(why));
-            return;
+            return Ok(());
         }
         let is_inside = here.relation == Relation::Inside;
         item.pairing = match (is_inside, other_relation, &there) {
@@ -156,33 +162,28 @@ impl<'a> Watcher<'a> {
                 )
             }),
         };
+        Ok(())
     }
 
     /// Places a path of a row, which is below the shard's root.
-    fn end(&self, path: &str, guards: &[Guard]) -> End {
+    fn end(&self, path: &str, guards: &[Guard]) -> Result<End> {
         let path = match path {
             "" => self.prefix.to_owned(),
             _ => [self.prefix, "/", path].concat(),
         };
         let relation = self.scope.relation(&path);
         let is_covered = matches!(relation, Relation::Same | Relation::Inside);
-        let shown = if !(is_covered && guards.iter().all(|guard| self.may_pass(guard))) {
+        let path = if !is_covered {
             None
         } else if path.is_empty() {
             Some(DfsPath::root())
         } else {
             DfsPath::try_from(path).ok()
         };
-        End { relation, shown }
-    }
-
-    /// The user needs what a recursive listing of the watched directory needs.
-    fn may_pass(&self, guard: &Guard) -> bool {
-        let wanted = if usize::from(guard.depth) < self.depth {
-            SEARCH
-        } else {
-            READ | SEARCH
+        let shown = match path {
+            Some(path) if self.access.shows(&path, guards)? => Some(path),
+            _ => None,
         };
-        self.user.may(&guard.permissions, wanted)
+        Ok(End { relation, shown })
     }
 }

@@ -7,8 +7,9 @@ use crate::schema::keys;
 use crate::schema::records::{ChangeRow, LoggedChange};
 use crate::schema::reject::corrupt_record;
 use crate::state::changelog::junction_log;
+use crate::watch::access::{WatchAccess, WatchedEntry};
 use crate::watch::item::Watcher;
-use crate::watch::position::{NextMove, WatchedEntry, authorize, children_at, ended, prefix_at};
+use crate::watch::position::{NextMove, children_at, ended, prefix_at};
 use dfs_core::error::{Error, Reason, Result, WatchEnd};
 use dfs_core::types::{GroupId, Revision};
 use dfs_proto::watch::{Boundary, ChangePage, Item, Pairing, Relation, WatchScope};
@@ -40,7 +41,8 @@ pub fn changes(
     if after > header.revision {
         return Err(ended(WatchEnd::Future));
     }
-    let found = authorize(view, &header, user, scope, |_| {})?;
+    let access = WatchAccess::new(view, user, &header, &scope.path);
+    let found = access.authorize(|_| {})?;
     let (prefix, next_move) = prefix_at(view, &header, after)?;
     let mut page = ChangePage {
         after,
@@ -53,7 +55,7 @@ pub fn changes(
     let Some(prefix) = prefix.filter(|it| relation_at(it) != Relation::Unrelated) else {
         return Err(ended(WatchEnd::Foreign));
     };
-    let watcher = Watcher::new(user, scope, &prefix);
+    let watcher = Watcher::new(&access, scope, &prefix);
     let last = header
         .revision
         .min(Revision(after.0.saturating_add(ROWS_MAX)));
@@ -95,7 +97,7 @@ pub fn changes(
             moved = Some((item, row));
             return Ok(false);
         }
-        watcher.describe(&row, &details, &mut item);
+        watcher.describe(&row, &details, &mut item)?;
         let is_last = matches!(
             item.boundary,
             Some(
@@ -110,14 +112,14 @@ pub fn changes(
             bytes += prefix.len() + value.len();
             page.items.push(item);
         }
-        Ok(!is_last && bytes < PAGE_BYTES)
+        Ok(!is_last && bytes < PAGE_BYTES && !access.seen.is_spent())
     })?;
     if let Some(((item, row), next)) = moved.zip(next_move) {
         let boundary = Some(departure(view, scope, &prefix, &row, &next)?);
         page.items.push(Item { boundary, ..item });
     }
     page.is_complete = page.upto == header.revision;
-    if page.items.is_empty() && page.upto < last {
+    if page.items.is_empty() && page.upto < last && !access.seen.is_spent() {
         return Err(missing_row(page.upto.next()));
     } else if page.items.is_empty() && page.is_complete && found == WatchedEntry::Missing {
         return Err(Reason::NoSuchEntry.at(&scope.path));

@@ -1,31 +1,19 @@
-//! Pure: where a shard and its children were at a revision, and whether a user may watch.
+//! Pure: where a shard and its children were at a revision.
 
-use crate::read::{self, dir_record};
+use crate::read;
 use crate::schema::command::Principal;
 use crate::schema::history::{JunctionChange, OwnJunction};
-use crate::schema::keys;
-use crate::schema::records::{Entry, Header, decode};
+use crate::schema::records::Header;
 use crate::schema::txn_record::Transaction;
 use crate::state::changelog::junction_log;
-use crate::state::permission::{Permissions, READ};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{junctions, transactions};
+use crate::watch::access::{WatchAccess, WatchedEntry};
 use dfs_core::error::{Error, Reason, Result, WatchEnd};
-use dfs_core::types::{FileId, GroupId, Name, Revision, TxnId};
+use dfs_core::types::{GroupId, Revision, TxnId};
 use dfs_proto::watch::{Point, Position, Relation, Role, WatchScope};
 use dfs_store::KeyspaceRead;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// What the present tree of a shard has at a watched path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WatchedEntry {
-    /// A file, or a directory without a junction below it.
-    Plain,
-    WithJunctions,
-    Missing,
-    /// Another shard owns the path.
-    Elsewhere,
-}
 
 /// Returns a shard's place in a scope at a point of its history.
 ///
@@ -40,7 +28,7 @@ pub fn position(
 ) -> Result<Position> {
     let header = read::header(view)?;
     let mut dirs = Vec::new();
-    let found = authorize(view, &header, user, scope, |id| dirs.push(id))?;
+    let found = WatchAccess::new(view, user, &header, &scope.path).authorize(|id| dirs.push(id))?;
     let revision = match point {
         Point::Now => header.revision,
         Point::Revision(revision) => revision,
@@ -99,60 +87,6 @@ pub fn in_doubt(view: &dyn KeyspaceRead) -> Result<BTreeSet<TxnId>> {
 
 pub(super) fn ended(why: WatchEnd) -> Error {
     Reason::Watch(why).into()
-}
-
-/// Checks the present modes on the way to the watched path, as far as this shard knows them, and
-/// passes the ids of its own directories on that way to `visit`. Ignores intents.
-pub(super) fn authorize(
-    view: &dyn KeyspaceRead,
-    header: &Header,
-    user: &Principal,
-    scope: &WatchScope,
-    mut visit: impl FnMut(FileId),
-) -> Result<WatchedEntry> {
-    if read::is_removed(view)? {
-        return Ok(WatchedEntry::Elsewhere);
-    }
-    let names: Vec<Name> = scope.path.names().collect();
-    let enter = |dir: Permissions, depth: usize| {
-        let allowed = if depth < names.len() || user.may(&dir, READ) {
-            user.search(dir, depth)
-        } else {
-            Err(Reason::NoReadPermission)
-        };
-        allowed.map_err(|why| why.at(&scope.path))
-    };
-    let above = read::parent_link(view)?.map_or(Vec::new(), |link| link.dirs);
-    for (depth, step) in above.iter().enumerate() {
-        enter(Permissions::from(&step.within), depth)?;
-        if names.get(depth) != Some(&step.name) {
-            return Ok(WatchedEntry::Elsewhere);
-        }
-    }
-    let mut dir = header.root;
-    let mut depth = above.len();
-    loop {
-        let record = dir_record(view, dir)?;
-        enter(Permissions::from(&record.attrs), depth)?;
-        visit(record.attrs.id);
-        let Some(name) = names.get(depth) else {
-            return Ok(match record.stats.junctions {
-                0 => WatchedEntry::Plain,
-                _ => WatchedEntry::WithJunctions,
-            });
-        };
-        depth += 1;
-        let entry = view.get(&keys::entry(dir, name))?;
-        match entry.map(|entry| decode(&entry)).transpose()? {
-            Some(Entry::Dir { inode, .. }) => dir = inode,
-            Some(Entry::Junction { .. }) => return Ok(WatchedEntry::Elsewhere),
-            Some(Entry::File { .. }) if depth == names.len() => return Ok(WatchedEntry::Plain),
-            None if !read::owns_name(view, header, dir, name)? => {
-                return Ok(WatchedEntry::Elsewhere);
-            }
-            Some(Entry::File { .. }) | None => return Ok(WatchedEntry::Missing),
-        }
-    }
 }
 
 /// The next change of a shard's own path.

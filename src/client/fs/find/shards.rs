@@ -148,7 +148,8 @@ impl ShardSearch {
             FindItem::Failed(error) => Slot::Ready(FindStep::Failed(error)),
             FindItem::Junction(path, id) => {
                 let below = request.below(path);
-                let untested = below.from.0.is_empty().then_some(id);
+                // The child shard itself tests whether its root is public.
+                let untested = (below.from.0.is_empty() && !below.public).then_some(id);
                 Slot::waiting(below, untested)
             }
         });

@@ -83,6 +83,7 @@ impl FindQuery {
             depth_max: self.max_depth.map(NonZeroU32::get),
             attrs: true,
             limit,
+            public: false,
         })
     }
 }

@@ -198,6 +198,7 @@ fn action(request: &ClientRequest) -> Action {
         R::Versions { .. } | R::StatVersion { .. } => named("versions"),
         R::Lifecycle { .. } => named("lifecycle run"),
         R::Deleted { .. } => named("undelete list"),
+        R::Access { .. } => named("access"),
         R::Snapshots { .. } | R::ShardRoots { .. } => named("snapshot ls"),
         R::FsckPart { path, .. } => named("fsck").at(path),
         R::Resolve { .. } | R::Extents { .. } | R::Pin { .. } | R::RenewTicket(_) => named("read"),

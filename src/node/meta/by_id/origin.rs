@@ -71,12 +71,10 @@ impl Meta {
         let local = |origin| self.read_dir_path(origin, dir);
         let ask = |origin| self.ask_leader(origin, local, call::FindDir { origin, dir });
         let (shard, path) = search(origin, ask).await?.ok_or(Reason::DirRemoved)?;
-        if !caller.admin {
-            let user = caller.principal();
-            let query = shard_call::MayFindDir { user, dir };
-            if self.coordinator.send_query(shard, query).await? != Ok(true) {
-                return Err(Reason::DirRemoved.into());
-            }
+        let user = caller.principal();
+        let query = shard_call::MayFindDir { user, dir };
+        if self.coordinator.send_query(shard, query).await? != Ok(true) {
+            return Err(Reason::DirRemoved.into());
         }
         Ok(ClientResponse::Dir { shard, path })
     }

@@ -27,7 +27,7 @@ impl Meta {
         ticket: &ReadTicket,
     ) -> Result<ClientResponse> {
         let signer = self.cluster.signer(caller.uid);
-        let renewed = if caller.admin {
+        let renewed = if caller.admin && caller.principal().scope.is_none() {
             (signer.authenticate(ticket)).and_then(|()| signer.sign(ticket.right))
         } else {
             signer.verify(ticket).map(|()| *ticket)

@@ -11,6 +11,7 @@ use crate::storage::GroupView;
 use crate::txn::range_states::{children_of, read_range_states};
 use crate::txn::recall::{RecallWait, is_delegated};
 use bytes::Bytes;
+use dfs_access::UnderPolicy;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
@@ -124,6 +125,12 @@ impl RangeReader<'_> {
         };
         Ok(children_of(state.as_slice()))
     }
+}
+
+/// Returns whether a policy has decided what a page shows of its entries. No tag validates that.
+pub(super) fn is_under_policy(entries: &[(Name, EntryInfo)]) -> bool {
+    let mut attrs = entries.iter().filter_map(|(_, info)| info.attrs());
+    attrs.any(|it| it.extensions.contains::<UnderPolicy>())
 }
 
 impl Meta {
@@ -269,6 +276,7 @@ impl Meta {
             start = part.end;
             if more || start.is_none() {
                 if let Some(known) = known.filter(|it| it.id == part.id)
+                    && !is_under_policy(&entries)
                     && self.tag_of_ranges(&page).await? == (known, true)
                 {
                     return Ok(Listing::NotModified);

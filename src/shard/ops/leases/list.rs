@@ -3,12 +3,12 @@
 //! The cursor is a key, which the client sees and may forge. It never contains a name that the user
 //! may not list, and no such name is compared with it.
 
-use crate::ops::leases::query::permitted_path;
-use crate::read::Metered;
+use crate::ops::leases::query::permitted_dir;
+use crate::read::{Metered, UserView};
 use crate::schema::delegations::{Delegation, FENCES};
 use crate::schema::keys;
 use crate::schema::leases::{Lease, LockedFile, Place};
-use crate::schema::records::decode;
+use crate::schema::records::{Entry, decode};
 use crate::schema::reject::corrupt_record;
 use crate::schema::steps::Principal;
 use crate::state::intents::has_path;
@@ -16,6 +16,7 @@ use crate::state::leases::ranges;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{junctions, resolve};
 use bytes::Bytes;
+use dfs_access::{Action, Ancestors, Subject};
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Inode, ShardTime};
 use dfs_proto::{Held, ListedKind, ListedLease, LockPage, LockScope};
@@ -42,7 +43,7 @@ pub fn list(
     let metered = Metered::new(view);
     let mut lister = Lister {
         batch: WriteBatch::new(&metered)?,
-        user,
+        seen: UserView::new(view, user),
         top,
         now,
         scanned: 0,
@@ -51,7 +52,7 @@ pub fn list(
     let mut cursor = from.cloned().unwrap_or_default();
     while let Some(next) = lister.step(&cursor)? {
         lister.scanned += 1;
-        if lister.scanned >= SCANNED_MAX || metered.is_spent() {
+        if lister.scanned >= SCANNED_MAX || metered.is_spent() || lister.seen.is_spent() {
             lister.page.next = Some(next);
             return Ok(lister.page);
         }
@@ -63,7 +64,7 @@ pub fn list(
 
 struct Lister<'a> {
     batch: WriteBatch<'a>,
-    user: &'a Principal,
+    seen: UserView<'a>,
     top: &'a DfsPath,
     now: ShardTime,
     scanned: usize,
@@ -87,7 +88,7 @@ impl Lister<'_> {
         };
         let row = self.batch.get(&row_key)?;
         let row = row.ok_or_else(|| corrupt_record("a delegation's fence has no row"))?;
-        self.visit_delegation(decode(&row)?);
+        self.visit_delegation(decode(&row)?)?;
         Ok(Some(keys::successor(&key)))
     }
 
@@ -102,7 +103,7 @@ impl Lister<'_> {
     fn visit_dir(&mut self, dir: Inode, cursor: &[u8]) -> Result<Option<Bytes>> {
         let all = keys::lock(dir, None);
         let mut next = keys::after(&all);
-        let Some(path) = permitted_path(&mut self.batch, self.user, self.top, dir)? else {
+        let Some((path, _)) = permitted_dir(&mut self.batch, &self.seen, self.top, dir)? else {
             return Ok(next);
         };
         let mut rows = Vec::new();
@@ -140,39 +141,56 @@ impl Lister<'_> {
             return Ok(());
         };
         let entry = resolve::find(&self.batch, dir, &name)?.map(|found| found.entry);
-        // Another file may have the name by now. As for `F_GETLK`, the user must be able to open it.
-        let is_shown = entry.is_some_and(|entry| {
-            ranges::key_of(&entry) == key
-                && entry
-                    .file()
-                    .is_some_and(|it| self.user.may_see_etag(&it.attrs))
-        });
-        if !is_shown {
+        // Another file may have the name by now.
+        let entry = entry.filter(|entry| ranges::key_of(entry) == key);
+        let dir = permitted_dir(&mut self.batch, &self.seen, self.top, dir)?;
+        let (Some(Entry::File { file, .. }), Some((dir_path, dir))) = (entry, dir) else {
+            return Ok(());
+        };
+        let Ok(path) = dir_path.join(&name) else {
+            return Ok(());
+        };
+        // As for `F_GETLK`, the user must be able to open it.
+        if !self
+            .seen
+            .at(path.as_str(), &dir.ancestors)
+            .may_see_etag(&file)?
+        {
             return Ok(());
         }
-        let path = permitted_path(&mut self.batch, self.user, self.top, dir)?;
-        let path = path.and_then(|dir| dir.join(&name).ok());
         let mut leases = Vec::new();
         for holder in holders.iter().filter(|it| it.lease.is_live(self.now)) {
             for &(range, mode) in &holder.ranges {
                 leases.push(self.listed(holder.lease, ListedKind::Lock(Held::Range(range, mode))));
             }
         }
-        if let Some(path) = path.filter(|it| it.is_at_or_below(self.top) && !leases.is_empty()) {
+        if path.is_at_or_below(self.top) && !leases.is_empty() {
             self.page.leases.push((path, leases));
         }
         Ok(())
     }
 
     /// A delegation tells where its user reads, which other users cannot learn otherwise.
-    fn visit_delegation(&mut self, delegation: Delegation) {
-        if (self.user.admin || delegation.lease.user == self.user.uid)
+    fn visit_delegation(&mut self, delegation: Delegation) -> Result<()> {
+        let is_own = delegation.lease.user == self.seen.user.uid;
+        let action = if is_own {
+            Action::Lookup
+        } else {
+            Action::Administer
+        };
+        // The row tells nothing about the directories above its path.
+        let ancestors = Ancestors::default();
+        if self
+            .seen
+            .at(delegation.path.as_str(), &ancestors)
+            .may(action, Subject::Name)?
             && delegation.is_in_force(self.now)
             && delegation.path.is_at_or_below(self.top)
         {
             let listed = self.listed(delegation.lease, ListedKind::Delegation(delegation.mode));
             self.page.leases.push((delegation.path, vec![listed]));
         }
+        Ok(())
     }
 
     fn listed(&self, lease: Lease, kind: ListedKind) -> ListedLease {

@@ -2,7 +2,7 @@
 //! and treat a lease as expired if it is at `now`, the leader's present shard time.
 
 use crate::ops::leases::subject::{Subject, ensure_lockable, locked_file};
-use crate::read::Metered;
+use crate::read::{Metered, UserView};
 use crate::schema::keys;
 use crate::schema::leases::{Lease, LockedFile, Place};
 use crate::schema::records::decode;
@@ -11,13 +11,14 @@ use crate::schema::steps::Principal;
 use crate::state::caller::Caller;
 use crate::state::intents::{ensure_attached, has_path};
 use crate::state::leases::ranges;
-use crate::state::permission::{READ, SEARCH};
 use crate::state::resolve::{self, EntryLocation};
-use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::{ResolvedDir, WriteBatch};
+use dfs_access::Action;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, FileId, Inode, LeaseId, Name, ShardTime, Timestamp, Uid};
 use dfs_proto::{FileLocation, Held, LeaseInfo, LeaseOp, LockScope};
 use dfs_store::KeyspaceRead;
+use std::sync::Arc;
 
 /// Returns the lease for which an `Acquire` or `SetRange` would be rejected. `None`: no lease is in
 /// its way, or it is another operation.
@@ -88,12 +89,13 @@ pub fn lock_below(
     now: ShardTime,
 ) -> Result<Option<(DfsPath, LeaseInfo)>> {
     let metered = Metered::new(view);
+    let seen = UserView::new(view, user);
     read_at(&metered, user, top, now, |batch, _| {
         let table = keys::table(keys::LOCKS);
         let mut passed = None;
         for (key, row) in batch.collect(&table, &table, usize::MAX)? {
             // The result only explains a rejection, so the search may give up.
-            if metered.is_spent() {
+            if metered.is_spent() || seen.is_spent() {
                 break;
             }
             let dir = keys::inode_of(&key)?;
@@ -101,8 +103,8 @@ pub fn lock_below(
             if !lease.is_live(now) || passed == Some(dir) {
                 continue;
             }
-            let path = permitted_path(batch, user, top, dir)?;
-            let Some(path) = path.filter(|path| path.is_at_or_below(top)) else {
+            let found = permitted_dir(batch, &seen, top, dir)?;
+            let Some((path, _)) = found.filter(|(path, _)| path.is_at_or_below(top)) else {
                 passed = Some(dir);
                 continue;
             };
@@ -117,14 +119,14 @@ pub fn lock_below(
     })
 }
 
-/// Returns the path of a directory, if the user may search it and its ancestors, and list those of
-/// them that are at least as deep as `top`.
-pub(super) fn permitted_path(
+/// Returns a directory with its path, if the user would list it with `top`, recursively, or if it is
+/// the parent of `top` and the user may look that up.
+pub(super) fn permitted_dir(
     batch: &mut WriteBatch<'_>,
-    user: &Principal,
+    seen: &UserView<'_>,
     top: &DfsPath,
     dir: Inode,
-) -> Result<Option<DfsPath>> {
+) -> Result<Option<(DfsPath, Arc<ResolvedDir>)>> {
     let Some(dir) = resolve::live_dir(batch, dir)? else {
         return Ok(None);
     };
@@ -132,11 +134,13 @@ pub(super) fn permitted_path(
         (prefix, "") if !prefix.is_empty() => DfsPath::parse(&prefix)?,
         (prefix, below) => DfsPath::parse(&format!("{prefix}/{below}"))?,
     };
-    let may_list = dir.ancestors.restricted.iter().all(|(depth, permissions)| {
-        let read = if *depth < top.depth() { 0 } else { READ };
-        user.may(permissions, SEARCH | read)
-    });
-    Ok(may_list.then_some(path))
+    let is_permitted = if top.parent().as_ref() == Some(&path) {
+        seen.at(top.as_str(), &dir.ancestors)
+            .may(Action::Lookup, dfs_access::Subject::Name)?
+    } else {
+        seen.may_list_from(top, &path, &dir.ancestors)?
+    };
+    Ok(is_permitted.then_some((path, dir)))
 }
 
 fn read_at<T>(

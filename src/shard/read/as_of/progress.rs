@@ -1,12 +1,17 @@
 //! Pure: the state of a read below `.snap`. Nodes send it to each other, never to a client.
 
 use crate::read::content::ResolvedContent;
+use crate::read::decisions::ShownXattrs;
+use crate::read::explain::AccessQuery;
+use crate::read::listing::list::listing_action;
+use dfs_access::{Action, Ancestors};
+use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::types::{
     BlobId, DfsPath, DirTag, FileVersion, GroupId, Inode, Name, PageId, Policy, Revision,
     SnapshotId, Xattrs,
 };
-use dfs_proto::{EntryInfo, Origin, SeenAt};
+use dfs_proto::{AccessReport, EntryInfo, Origin, SeenAt};
 use serde::{Deserialize, Serialize};
 
 /// What a read asks about its path. Each has the permissions and errors of the live read.
@@ -34,6 +39,18 @@ pub enum SnapshotQuery {
         limit: u32,
         attrs: bool,
     },
+    Access(Box<AccessQuery>),
+}
+
+impl SnapshotQuery {
+    /// Returns what the user must be allowed to do.
+    pub(super) fn action(&self) -> Action {
+        match self {
+            Self::Stat | Self::Policies | Self::Access(_) => Action::Lookup,
+            Self::List { attrs, .. } | Self::ListFrom { attrs, .. } => listing_action(*attrs),
+            Self::Resolve { .. } | Self::Xattrs => Action::Read,
+        }
+    }
 }
 
 /// The answer to the [`SnapshotQuery`] of the same name.
@@ -48,6 +65,7 @@ pub enum SnapshotAnswer {
     Resolve(Box<ResolvedContent>),
     Xattrs(Xattrs),
     Policies(Vec<(DfsPath, Policy)>),
+    Access(Box<AccessReport>),
 }
 
 /// How far a read has got.
@@ -66,15 +84,17 @@ impl ReadProgress {
         }
     }
 
-    /// Returns about how many bytes of an opened file it holds. Batches are bounded by this.
+    /// Returns about how many bytes of an opened file and of rules it holds. Batches are bounded by this.
     pub fn content_bytes(&self) -> usize {
-        let answer = match self {
-            ReadProgress::Done(result) => result.as_ref().ok(),
-            ReadProgress::Pending(read) => read.answer.as_ref(),
+        let (answer, rules) = match self {
+            ReadProgress::Done(result) => (result.as_ref().ok(), 0),
+            ReadProgress::Pending(read) => {
+                (read.answer.as_ref(), codec::encoded_len(&read.ancestors))
+            }
         };
         match answer {
-            Some(SnapshotAnswer::Resolve(content)) => content.response_bytes(),
-            _ => 0,
+            Some(SnapshotAnswer::Resolve(content)) => rules + content.response_bytes(),
+            _ => rules,
         }
     }
 }
@@ -96,6 +116,10 @@ pub struct PendingRead {
     /// The directory that the walk has reached, and the number of the path's names that lead to it.
     pub(super) dir: Inode,
     pub(super) depth: usize,
+    /// The directories that the walk has entered, as they were and as they are now. `.snap/NAME` adds
+    /// nothing to their depths.
+    pub(super) ancestors: Ancestors,
+    pub(super) shown: ShownXattrs,
     /// The part of the answer that is known.
     pub(super) answer: Option<SnapshotAnswer>,
     /// The records that the answer still lacks, the next one last. Empty until the walk has ended.
@@ -103,6 +127,26 @@ pub struct PendingRead {
 }
 
 impl PendingRead {
+    /// Returns the path without `.snap/NAME`.
+    pub(super) fn live_path(&self) -> String {
+        let mut names = Vec::from_iter(self.path.as_str().split('/').skip(1));
+        let root = usize::from(self.home.root_depth);
+        names.drain(root.min(names.len())..names.len().min(root + 2));
+        format!("/{}", names.join("/"))
+    }
+
+    /// Returns whether `ancestors` includes the directory that the walk has reached.
+    pub(super) fn has_entered(&self) -> bool {
+        self.ancestors.count + 2 > self.depth
+    }
+
+    /// Ends the walk of a read of extended attributes.
+    pub(super) fn load_xattrs(&mut self, shown: ShownXattrs, id: Option<BlobId>) {
+        self.shown = shown;
+        self.missing.extend(id.map(ContentRecord::Xattrs));
+        self.answer = Some(SnapshotAnswer::Xattrs(Xattrs::default()));
+    }
+
     /// Sends the read to another shard of the directory that it has reached.
     pub(super) fn continue_in(&mut self, shard: GroupId) {
         let revision = Revision(0);
@@ -166,6 +210,8 @@ mod tests {
             query: SnapshotQuery::Xattrs,
             dir: Inode(10),
             depth: 11,
+            ancestors: Ancestors::default(),
+            shown: ShownXattrs::default(),
             answer: Some(answer.clone()),
             missing: vec![
                 ContentRecord::Xattrs(BlobId(12)),

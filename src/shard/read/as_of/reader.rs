@@ -1,17 +1,19 @@
 //! Pure: one state of a shard, read as of snapshots on behalf of one user.
 
 use crate::read::as_of::progress::ReadProgress;
+use crate::read::decisions::{PathAccess, Steps};
 use crate::read::metered::Metered;
-use crate::read::paths::{dir_info, file_info};
+use crate::read::paths::dir_info;
 use crate::read::records::{header, interval_at, parent_link};
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry, Header, decode};
+use crate::schema::records::{DirRecord, Entry, Header, Inherited, decode};
 use crate::schema::snapshots::SnapshotRow;
 use crate::schema::steps::Principal;
 use crate::state::{junctions, snapshots};
+use dfs_access::{Ancestors, Bucket, Details};
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, READ_NAMES_MAX};
-use dfs_core::types::{FileInfo, GroupId, Inode, Name, NameRange};
+use dfs_core::types::{DfsPath, FileInfo, GroupId, Inode, Name, NameRange};
 use dfs_proto::{DirInfo, EntryInfo, InSnapshot, Origin};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
@@ -20,14 +22,34 @@ use std::rc::Rc;
 /// Lookups after which a batch or a page ends: what the largest batch of live paths takes.
 const LOOKUPS_MAX: usize = 2 * READ_NAMES_MAX;
 
+/// A directory of a snapshot.
+pub(super) struct SnapshotDir {
+    pub record: DirRecord,
+    /// What it permits now; `None`: the same, or it no longer exists.
+    pub present: Option<Inherited>,
+}
+
+impl SnapshotDir {
+    /// Continues a walk into it.
+    pub fn enter(&self, ancestors: &mut Ancestors) {
+        let depth = ancestors.count;
+        for state in self.present.iter().chain([&self.record.inherited()]) {
+            ancestors.count = depth;
+            ancestors.enter(state.permissions.clone(), &state.settings);
+        }
+    }
+}
+
 /// Serves one batch of reads. They mostly pass through the same directories, which it caches by
 /// sequence number.
 pub(super) struct SnapshotReader<'a> {
     pub view: Metered<'a>,
     pub user: &'a Principal,
     pub header: Header,
-    dirs: BTreeMap<(u64, Inode), Option<Rc<DirRecord>>>,
+    dirs: BTreeMap<(u64, Inode), Option<Rc<SnapshotDir>>>,
     subdirs: BTreeMap<(u64, Inode, Name), Entry>,
+    successors: BTreeMap<(Inode, Name, Inode, usize), Option<Bucket>>,
+    steps: Steps,
 }
 
 impl<'a> SnapshotReader<'a> {
@@ -38,6 +60,8 @@ impl<'a> SnapshotReader<'a> {
             user,
             dirs: BTreeMap::new(),
             subdirs: BTreeMap::new(),
+            successors: BTreeMap::new(),
+            steps: Steps::default(),
         })
     }
 
@@ -62,7 +86,30 @@ impl<'a> SnapshotReader<'a> {
 
     /// Returns whether the batch has done enough work.
     pub fn is_spent(&self) -> bool {
-        self.view.lookups() >= LOOKUPS_MAX
+        self.view.lookups() >= LOOKUPS_MAX || self.steps.is_spent()
+    }
+
+    /// Returns the user's access to a `path` without `.snap/NAME`, in a read of `named`.
+    pub fn at<'s>(
+        &'s self,
+        named: &'s DfsPath,
+        path: &'s str,
+        ancestors: &'s Ancestors,
+    ) -> PathAccess<'s> {
+        PathAccess {
+            view: &self.view,
+            user: self.user,
+            steps: &self.steps,
+            path,
+            ancestors,
+            details: Details {
+                is_in_snapshot: true,
+                snapshot_path: Some(named.as_str()),
+                ..Details::default()
+            },
+            is_locked: false,
+            present: None,
+        }
     }
 
     /// Returns the present state of the shard.
@@ -75,19 +122,59 @@ impl<'a> SnapshotReader<'a> {
 
     /// Returns a directory's record as of a snapshot; `None` if another shard holds it. `parent` is
     /// a directory that this shard holds. If that is still its parent, no walk to the root is needed.
-    pub fn dir(&self, row: &SnapshotRow, parent: Inode, dir: Inode) -> Result<Option<DirRecord>> {
+    pub fn dir(&self, row: &SnapshotRow, parent: Inode, dir: Inode) -> Result<Option<SnapshotDir>> {
         if self.header.is_range_of(dir) {
             return Ok(None);
         }
         let live = self.view.get(&keys::dir(dir))?;
         let live = live.map(|raw| decode::<DirRecord>(&raw)).transpose()?;
-        let is_held = live.is_some_and(|live| live.parent == parent)
+        let is_held = live.as_ref().is_some_and(|live| live.parent == parent)
             || snapshots::holds_dir(&self.view, self.header.root, dir)?;
-        if is_held {
-            snapshots::dir_at(&self.view, row.sequence, dir)
-        } else {
-            Ok(None)
+        if !is_held {
+            return Ok(None);
         }
+        let Some(mut record) = snapshots::dir_at(&self.view, row.sequence, dir)? else {
+            return Ok(None);
+        };
+        // Otherwise a policy that was repaired since would keep its bucket from being rolled back.
+        if dir == self.header.root && row.home == self.header.group {
+            record.settings.documents = None;
+        }
+        let mut present = live
+            .map(|live| live.inherited())
+            .filter(|now| *now != record.inherited());
+        if let Some(now) = &mut present {
+            // The owner could change the mode, and needs the snapshot to undo a wrong one.
+            now.permissions.mode |= 0o700;
+        }
+        Ok(Some(SnapshotDir { record, present }))
+    }
+
+    /// Returns the bucket that has taken the name of the directory `old`, which is at `depth`.
+    pub fn successor(
+        &mut self,
+        parent: Inode,
+        name: &Name,
+        old: Inode,
+        depth: usize,
+    ) -> Result<Option<Bucket>> {
+        let key = (parent, name.clone(), old, depth);
+        if !self.successors.contains_key(&key) {
+            let mut bucket = None;
+            if let Some(Entry::Dir { inode, .. }) = self.live_entry(parent, name)?
+                && inode != old
+                && let Some(raw) = self.view.get(&keys::dir(inode))?
+            {
+                let DirRecord {
+                    attrs, settings, ..
+                } = decode(&raw)?;
+                bucket = settings
+                    .documents
+                    .map(|it| Bucket::new(depth, attrs.uid, &it));
+            }
+            self.successors.insert(key.clone(), bucket);
+        }
+        Ok(self.successors[&key].clone())
     }
 
     /// Returns the names around a position that this shard has of a directory, or else the next shard on
@@ -117,7 +204,7 @@ impl<'a> SnapshotReader<'a> {
         row: &SnapshotRow,
         parent: Inode,
         dir: Inode,
-    ) -> Result<Option<Rc<DirRecord>>> {
+    ) -> Result<Option<Rc<SnapshotDir>>> {
         if let Some(record) = self.dirs.get(&(row.sequence, dir)) {
             return Ok(record.clone());
         }
@@ -144,20 +231,36 @@ impl<'a> SnapshotReader<'a> {
         let raw = self.view.get(&keys::entry(dir, name))?;
         raw.map(|raw| decode(&raw)).transpose()
     }
+}
 
-    /// Returns what the user may know about a directory in a snapshot.
-    pub fn dir_info(&self, row: &SnapshotRow, inode: Inode, mut record: DirRecord) -> DirInfo {
-        record.stats.uploads = 0;
-        record.stats.leases = 0;
-        let mut info = dir_info(self.user, row.origin.shard, inode, record);
-        info.attrs.extensions.set(&InSnapshot(row.id));
-        info
-    }
+/// Returns what the user may know about a directory in a snapshot.
+pub(super) fn shown_dir(
+    access: PathAccess<'_>,
+    row: &SnapshotRow,
+    inode: Inode,
+    dir: &SnapshotDir,
+) -> Result<DirInfo> {
+    let mut record = dir.record.clone();
+    record.stats.uploads = 0;
+    record.stats.leases = 0;
+    let present = dir.present.as_ref();
+    let mut info = dir_info(
+        PathAccess { present, ..access },
+        row.origin.shard,
+        inode,
+        record,
+    )?;
+    info.attrs.extensions.set(&InSnapshot(row.id));
+    Ok(info)
+}
 
-    /// Returns what the user may know about a file in a snapshot.
-    pub fn file_info(&self, row: &SnapshotRow, file: FileInfo) -> EntryInfo {
-        let mut info = file_info(self.user, file);
-        info.attrs.extensions.set(&InSnapshot(row.id));
-        EntryInfo::File(info)
-    }
+/// Returns what the user may know about a file in a snapshot.
+pub(super) fn shown_file(
+    access: PathAccess<'_>,
+    row: &SnapshotRow,
+    file: FileInfo,
+) -> Result<EntryInfo> {
+    let mut info = access.listed_file(file)?;
+    info.attrs.extensions.set(&InSnapshot(row.id));
+    Ok(EntryInfo::File(info))
 }

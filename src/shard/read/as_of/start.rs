@@ -2,14 +2,14 @@
 //! has a `.snap`, with its own owner and mode.
 
 use crate::read::as_of::progress::{PendingRead, ReadProgress, SnapshotAnswer, SnapshotQuery};
-use crate::read::as_of::reader::SnapshotReader;
+use crate::read::as_of::reader::{SnapshotReader, shown_dir};
+use crate::read::decisions::{PathAccess, ShownXattrs};
 use crate::read::listing::list::page_limit;
-use crate::read::paths::{LookupResult, UserView};
-use crate::schema::records::DirRecord;
+use crate::read::paths::{ListedDir, LookupResult, UserView, inside};
 use crate::schema::snapshots::SnapshotRow;
 use crate::schema::steps::Principal;
-use crate::state::permission::READ;
 use crate::state::snapshots::{self, home};
+use dfs_access::{Action, Ancestors, Subject};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
@@ -18,9 +18,11 @@ use dfs_core::types::{
 };
 use dfs_proto::{DirInfo, EntryInfo, SeenAt};
 use dfs_store::KeyspaceRead;
+use std::rc::Rc;
 
-/// The snapshot that the previous read of a batch has named, with its directory and name.
-type LastSnapshot = Option<((DfsPath, Name), SnapshotRow)>;
+/// The snapshot that the previous read of a batch has named, with its directory and name, and the
+/// ancestors of that directory.
+type LastSnapshot = Option<((DfsPath, Name), SnapshotRow, Rc<Ancestors>)>;
 
 /// Starts one or more of the first reads, and takes them as far as this shard can. A path that has
 /// no `.snap` gets `redirect`, like one of another shard.
@@ -67,14 +69,14 @@ impl SnapshotReader<'_> {
         };
         let key = (dir, name);
         let (dir, name) = &key;
-        let row = match last.take() {
-            Some((known, row)) if known == key => row,
+        let (row, ancestors) = match last.take() {
+            Some((known, row, ancestors)) if known == key => (row, ancestors),
             _ => self.find_snapshot(path, dir, name)?,
         };
         let mut answer = None;
         if *query == SnapshotQuery::Policies {
             // The snapshot has no record of the directories above its root.
-            let mut above = UserView::new(&self.view, self.user).policies(dir)?;
+            let mut above = UserView::unchecked(&self.view).policies(dir)?;
             above.retain(|(at, _)| at != dir);
             answer = Some(SnapshotAnswer::Policies(above));
         }
@@ -91,24 +93,34 @@ impl SnapshotReader<'_> {
             query: query.clone(),
             dir: self.header.root,
             depth: dir.depth() + 2,
+            ancestors: (*ancestors).clone(),
+            shown: ShownXattrs::default(),
             answer,
             missing: Vec::new(),
         };
         let progress = self.advance(&row, read);
-        *last = Some((key, row));
+        *last = Some((key, row, ancestors));
         progress
     }
 
     /// Returns the row of a snapshot. If DIR is gone, the error is also `NoSuchSnapshot`, so that
     /// `NoSuchEntry` always means that a snapshot exists and lacks the entry.
-    fn find_snapshot(&self, path: &DfsPath, dir: &DfsPath, name: &Name) -> Result<SnapshotRow> {
-        let id = match self.search_live_dir(path, dir) {
-            Ok((_, true)) => home::find(&self.view, name)?.map(|it| it.attrs.id),
-            Ok((_, false)) => None,
-            Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => None,
-            Err(error) => return Err(error),
-        };
-        self.home_row(id.ok_or_else(|| Reason::NoSuchSnapshot.at(path))?)
+    fn find_snapshot(
+        &self,
+        path: &DfsPath,
+        dir: &DfsPath,
+        name: &Name,
+    ) -> Result<(SnapshotRow, Rc<Ancestors>)> {
+        let missing = || Reason::NoSuchSnapshot.at(path);
+        match self.search_live_dir(path, dir) {
+            // No other directory has snapshots.
+            Ok(live) if live.inode == self.header.root => {
+                let snapshot = home::find(&self.view, name)?.ok_or_else(missing)?;
+                Ok((self.home_row(snapshot.attrs.id)?, live.ancestors))
+            }
+            Err(error) if !matches!(error.code, Code::NotFound | Code::Conflict) => Err(error),
+            _ => Err(missing()),
+        }
     }
 
     fn home_row(&self, id: SnapshotId) -> Result<SnapshotRow> {
@@ -116,24 +128,32 @@ impl SnapshotReader<'_> {
         row.ok_or_else(|| Error::corrupt(format!("snapshot {id} has a name but no row")))
     }
 
-    /// Checks that the user may search DIR now. Returns its record, and whether it is the shard's
-    /// root. No other directory has snapshots.
-    fn search_live_dir(&self, path: &DfsPath, dir: &DfsPath) -> Result<(DirRecord, bool)> {
-        let found = UserView::new(&self.view, self.user).lookup(dir);
+    /// Returns DIR, if the user may search it now.
+    fn search_live_dir(&self, path: &DfsPath, dir: &DfsPath) -> Result<ListedDir> {
         let at_path = |error: Error| error.reason.map_or(error, |reason| reason.at(path));
-        let reason = match found.map_err(at_path)? {
-            LookupResult::Dir { inode, record } => {
-                let searched = self.user.search(&record.attrs, dir.depth());
-                searched.map_err(|reason| reason.at(path))?;
-                return Ok((record, inode == self.header.root));
+        let (walk, found) = UserView::unchecked(&self.view).walk(dir).map_err(at_path)?;
+        let ancestors = walk.ancestors;
+        let why = match found {
+            Ok(LookupResult::Dir { inode, record }) => {
+                let inside = inside(&ancestors, &record);
+                self.at(path, dir.as_str(), &inside)
+                    .ensure(Action::Lookup, Subject::DirName)?;
+                return Ok(ListedDir {
+                    inode,
+                    record,
+                    ancestors,
+                });
             }
-            LookupResult::File { file, .. } => Reason::AncestorNotDir {
+            Ok(LookupResult::File { file, .. }) => Reason::AncestorNotDir {
                 depth: dir.depth() as u16,
                 kind: file.kind(),
             },
-            LookupResult::Junction { .. } => Reason::WrongShard,
+            Ok(LookupResult::Junction { .. }) => return Err(Reason::WrongShard.at(path)),
+            Err(why) => why,
         };
-        Err(reason.at(path))
+        Err(self
+            .at(path, dir.as_str(), &ancestors)
+            .failure(Action::Lookup, why))
     }
 
     fn read_snapshots_dir(
@@ -142,26 +162,30 @@ impl SnapshotReader<'_> {
         dir: &DfsPath,
         query: &SnapshotQuery,
     ) -> Result<SnapshotAnswer> {
-        let (record, is_root) = self.search_live_dir(path, dir)?;
-        let may_read = self.user.may(&record.attrs, READ);
+        let live = self.search_live_dir(path, dir)?;
+        let own = live.record.inherited();
+        let access = self.at(path, dir.as_str(), &live.ancestors);
+        let listed = access.ensure(Action::List, own.subject());
         let mut roots = Vec::new();
-        if is_root && may_read {
-            roots = self.snapshot_roots()?;
+        if live.inode == self.header.root && listed.is_ok() {
+            roots = self.snapshot_roots(access)?;
         }
-        let mut info = snapshots_dir_info(record.into_shown_attrs(), &roots);
+        let mut info = snapshots_dir_info(live.record.into_shown_attrs(), &roots);
         Ok(match query {
             SnapshotQuery::Stat => {
-                if !may_read {
+                if listed.is_err() {
                     info.withhold_stats();
                 }
                 SnapshotAnswer::Stat(Box::new(EntryInfo::Dir(info)))
             }
             SnapshotQuery::Policies => {
-                SnapshotAnswer::Policies(UserView::new(&self.view, self.user).policies(dir)?)
+                SnapshotAnswer::Policies(UserView::unchecked(&self.view).policies(dir)?)
             }
             SnapshotQuery::Resolve { .. } => return Err(Reason::IsDir.at(path)),
-            _ if !may_read => return Err(Reason::NoReadPermission.at(path)),
-            SnapshotQuery::Xattrs => SnapshotAnswer::Xattrs(Xattrs::default()),
+            SnapshotQuery::Access(query) => {
+                SnapshotAnswer::Access(query.answer(access, own.subject(), None)?.into())
+            }
+            SnapshotQuery::Xattrs => listed.map(|()| SnapshotAnswer::Xattrs(Xattrs::default()))?,
             SnapshotQuery::List {
                 after,
                 limit,
@@ -173,6 +197,7 @@ impl SnapshotReader<'_> {
                 attrs,
                 ..
             } => {
+                listed?;
                 roots.retain(|(name, _)| Some(name) > after.as_ref());
                 let limit = page_limit(*limit as usize);
                 let entry = |(name, root): (Name, DirInfo)| {
@@ -193,14 +218,14 @@ impl SnapshotReader<'_> {
     }
 
     /// Returns the root directory of each snapshot, in the order of their names.
-    fn snapshot_roots(&self) -> Result<Vec<(Name, DirInfo)>> {
+    fn snapshot_roots(&self, access: PathAccess<'_>) -> Result<Vec<(Name, DirInfo)>> {
         let root = self.header.root;
         let mut roots = Vec::new();
         for (name, id) in snapshot_names(&self.view)? {
             let row = self.home_row(id)?;
             let record = self.dir(&row, root, root)?;
             let record = record.ok_or_else(|| Error::corrupt("the shard's root has no record"))?;
-            roots.push((name, self.dir_info(&row, root, record)));
+            roots.push((name, shown_dir(access, &row, root, &record)?));
         }
         Ok(roots)
     }

@@ -4,20 +4,20 @@
 use crate::read::as_of::progress::{
     ContentRecord, PendingRead, ReadProgress, ResumedReads, SnapshotAnswer, SnapshotQuery,
 };
-use crate::read::as_of::reader::SnapshotReader;
-use crate::read::content::{ResolvedContent, splits_after, without_hidden, without_users};
-use crate::read::listing::list::{listed_bytes, page_limit};
-use crate::read::paths::may_read;
+use crate::read::as_of::reader::{SnapshotDir, SnapshotReader, shown_dir, shown_file};
+use crate::read::content::{ResolvedContent, splits_after, without_users};
+use crate::read::decisions::{PathAccess, ShownXattrs, path_in};
+use crate::read::listing::list::{bare_info, listed_bytes, page_limit};
 use crate::read::records::dir_record;
 use crate::schema::keys;
 use crate::schema::links::without_names;
-use crate::schema::records::{DirRecord, Entry, PageIndex, decode};
+use crate::schema::records::{Entry, PageIndex, decode};
 use crate::schema::snapshots::SnapshotRow;
 use crate::schema::steps::Principal;
 use crate::state::intents::has_path;
-use crate::state::permission::READ;
 use crate::state::snapshots::{self, ScanEnd};
-use dfs_core::error::{Code, Reason, Result};
+use dfs_access::{Action, Subject};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{
     Attrs, Content, Extent, FileInfo, Inode, Name, Pages, Policy, Revision, SnapshotId, Xattrs,
@@ -54,6 +54,16 @@ pub fn resume_reads(
     Ok(Some(ResumedReads { reads, splits }))
 }
 
+/// Makes an error name the snapshot's directory, instead of the one at the same depth of the live path.
+fn in_snapshot(error: Error, read: &PendingRead) -> Error {
+    match error.reason {
+        Some(Reason::NoSearchPermission { depth }) => {
+            Reason::NoSearchPermission { depth: depth + 2 }.at(&read.path)
+        }
+        _ => error,
+    }
+}
+
 impl SnapshotReader<'_> {
     /// Takes a read as far as this shard can. Fails only for a corrupt record.
     pub fn advance(&mut self, row: &SnapshotRow, mut read: PendingRead) -> Result<ReadProgress> {
@@ -62,7 +72,7 @@ impl SnapshotReader<'_> {
                 Ok(true) => {}
                 Ok(false) => return Ok(ReadProgress::Pending(Box::new(read))),
                 Err(error) if error.code == Code::Corrupt => return Err(error),
-                Err(error) => return Ok(ReadProgress::Done(Err(error))),
+                Err(error) => return Ok(ReadProgress::Done(Err(in_snapshot(error, &read)))),
             }
         }
         self.load_missing(&mut read)?;
@@ -78,7 +88,8 @@ impl SnapshotReader<'_> {
         let mut names = path.names().skip(read.depth).peekable();
         let mut parent = self.header.root;
         let mut last_name = None;
-        while let Some(record) = self.reached_dir(row, parent, read)? {
+        while let Some(dir) = self.reached_dir(row, parent, read)? {
+            let record = &dir.record;
             read.steps += 1;
             read.origin = row.origin;
             read.hint = None;
@@ -89,18 +100,24 @@ impl SnapshotReader<'_> {
                 policies.push((dir, record.settings.policy));
             }
             let Some(name) = names.next() else {
-                return self.read_dir(row, read, &record);
+                return self.read_dir(row, read, &dir);
             };
-            let searched = self.user.search(&record.attrs, read.depth);
-            searched.map_err(|reason| reason.at(&path))?;
+            if !read.has_entered() {
+                dir.enter(&mut read.ancestors);
+            }
             if let Err(shard) = self.interval_at(read.dir, name.as_bytes())? {
                 read.continue_in(shard);
                 return Ok(false);
             }
             parent = read.dir;
             read.depth += 1;
-            match self.entry(row, parent, &name)? {
-                None => return Err(Reason::NoSuchEntry.at(&path)),
+            let entry = self.entry(row, parent, &name)?;
+            if let Some(Entry::Dir { inode, .. } | Entry::Junction { inode, .. }) = &entry {
+                let bucket = self.successor(parent, &name, *inode, read.ancestors.count)?;
+                read.ancestors.buckets.extend(bucket);
+            }
+            match entry {
+                None => return self.read_missing(read, Reason::NoSuchEntry),
                 Some(Entry::Dir { inode, .. }) => read.dir = inode,
                 Some(Entry::Junction { inode, shard, .. }) => {
                     let revision = Revision(0);
@@ -115,7 +132,7 @@ impl SnapshotReader<'_> {
                 Some(Entry::File { file, .. }) => {
                     let depth = read.depth as u16;
                     let kind = file.kind();
-                    return Err(Reason::AncestorNotDir { depth, kind }.at(&path));
+                    return self.read_missing(read, Reason::AncestorNotDir { depth, kind });
                 }
             }
             last_name = Some(name);
@@ -136,16 +153,31 @@ impl SnapshotReader<'_> {
         row: &SnapshotRow,
         parent: Inode,
         read: &PendingRead,
-    ) -> Result<Option<Rc<DirRecord>>> {
+    ) -> Result<Option<Rc<SnapshotDir>>> {
         let was_sent_here = read.hint.is_some_and(|shard| shard == self.header.group);
-        if !self.header.is_range_of(read.dir) || !was_sent_here {
+        if !self.header.is_range_of(read.dir) || !was_sent_here || !read.has_entered() {
             return self.cached_dir(row, parent, read.dir);
         }
-        // The directory's own shard has applied the mode and the policy before it sent the read on.
+        // The directory's own shard has entered it and applied its policy before it sent the read on.
         let mut record = dir_record(&self.view, read.dir)?;
-        record.attrs.mode = 0o777;
         record.settings.policy = Policy::default();
-        Ok(Some(Rc::new(record)))
+        Ok(Some(Rc::new(SnapshotDir {
+            record,
+            present: None,
+        })))
+    }
+
+    /// Answers a read of a path that leads nowhere.
+    fn read_missing(&self, read: &mut PendingRead, why: Reason) -> Result<bool> {
+        let live_path = read.live_path();
+        let access = self.at(&read.path, &live_path, &read.ancestors);
+        let SnapshotQuery::Access(query) = &read.query else {
+            return Err(access.failure(read.query.action(), why));
+        };
+        read.answer = Some(SnapshotAnswer::Access(
+            query.answer(access, Subject::Name, None)?.into(),
+        ));
+        Ok(true)
     }
 
     /// Answers a read of a directory. Returns false if a listing needs another step.
@@ -153,22 +185,40 @@ impl SnapshotReader<'_> {
         &self,
         row: &SnapshotRow,
         read: &mut PendingRead,
-        record: &DirRecord,
+        dir: &SnapshotDir,
     ) -> Result<bool> {
-        match read.query {
+        let record = &dir.record;
+        let own = record.inherited();
+        let live_path = read.live_path();
+        let mut access = self.at(&read.path, &live_path, &read.ancestors);
+        access.present = dir.present.as_ref();
+        let action = read.query.action();
+        match &read.query {
             SnapshotQuery::Stat => {
-                let mut info = self.dir_info(row, read.dir, record.clone());
+                access.ensure(action, own.subject())?;
+                let mut info = shown_dir(access, row, read.dir, dir)?;
                 if record.parent == read.dir && row.origin.shard != row.home {
                     info.set_behind_junction();
                 }
                 read.answer = Some(SnapshotAnswer::Stat(Box::new(EntryInfo::Dir(info))));
             }
             SnapshotQuery::List { .. } | SnapshotQuery::ListFrom { .. } => {
+                if !read.has_entered() {
+                    access.ensure(action, own.subject())?;
+                    dir.enter(&mut read.ancestors);
+                }
                 return self.list(row, read, &record.attrs);
             }
-            SnapshotQuery::Resolve { .. } => return Err(Reason::IsDir.at(&read.path)),
-            SnapshotQuery::Xattrs => self.read_xattrs(read, &record.attrs)?,
-            SnapshotQuery::Policies => {}
+            SnapshotQuery::Resolve { .. } => return Err(access.failure(action, Reason::IsDir)),
+            SnapshotQuery::Xattrs => {
+                let shown = access.shown_xattrs(own.subject())?;
+                read.load_xattrs(shown, record.attrs.xattrs);
+            }
+            SnapshotQuery::Policies => access.ensure(action, own.subject())?,
+            SnapshotQuery::Access(query) => {
+                let report = query.answer(access, own.subject(), None)?;
+                read.answer = Some(SnapshotAnswer::Access(report.into()));
+            }
         }
         Ok(true)
     }
@@ -176,6 +226,7 @@ impl SnapshotReader<'_> {
     /// Reads a page of a listing. Returns false if it has only skipped names so far: a client
     /// resumes after the last entry, so every page but the last needs one.
     fn list(&self, row: &SnapshotRow, read: &mut PendingRead, dir: &Attrs) -> Result<bool> {
+        let live_path = read.live_path();
         let (start, after, limit, attrs) = match &mut read.query {
             SnapshotQuery::List {
                 after,
@@ -190,13 +241,6 @@ impl SnapshotReader<'_> {
             } => (Some(&*start), after, *limit, *attrs),
             _ => unreachable!("only a listing gets here"),
         };
-        if !self.user.may(dir, READ) {
-            return Err(Reason::NoReadPermission.at(&read.path));
-        }
-        if attrs {
-            let searched = self.user.search(dir, read.depth);
-            searched.map_err(|reason| reason.at(&read.path))?;
-        }
         let position = start.max(after.as_ref()).map_or(&[][..], Name::as_bytes);
         let next_range = match self.interval_at(read.dir, position)? {
             Ok(interval) => interval.end,
@@ -217,7 +261,9 @@ impl SnapshotReader<'_> {
             }
             let entry: Entry = decode(raw)?;
             bytes += name.as_str().len() + listed_bytes(&entry, raw.len(), attrs);
-            entries.push((name, self.listed_info(row, inode, entry, attrs)?));
+            let path = path_in(&live_path, name.as_str());
+            let access = self.at(&read.path, &path, &read.ancestors);
+            entries.push((name, self.listed_info(access, row, inode, entry, attrs)?));
             Ok(true)
         };
         let end = snapshots::scan_entries_at(
@@ -257,19 +303,17 @@ impl SnapshotReader<'_> {
     /// Describes an entry of a listing. As in the live tree, a directory of another shard is bare.
     fn listed_info(
         &self,
+        access: PathAccess<'_>,
         row: &SnapshotRow,
         dir: Inode,
         entry: Entry,
         with_attrs: bool,
     ) -> Result<EntryInfo> {
-        let bare = EntryInfo::Bare {
-            id: entry.id(),
-            kind: entry.kind(),
-        };
+        let bare = bare_info(&entry);
         Ok(match entry {
-            Entry::File { file, .. } if with_attrs => self.file_info(row, file),
+            Entry::File { file, .. } if with_attrs => shown_file(access, row, file)?,
             Entry::Dir { inode, .. } if with_attrs => match self.dir(row, dir, inode)? {
-                Some(record) => EntryInfo::Dir(self.dir_info(row, inode, record)),
+                Some(record) => EntryInfo::Dir(shown_dir(access, row, inode, &record)?),
                 None => bare,
             },
             _ => bare,
@@ -285,27 +329,40 @@ impl SnapshotReader<'_> {
         inode: Inode,
         file: FileInfo,
     ) -> Result<()> {
-        match read.query {
+        let live_path = read.live_path();
+        let mut access = self.at(&read.path, &live_path, &read.ancestors);
+        let action = read.query.action();
+        let subject = Subject::File(&file);
+        match &read.query {
             SnapshotQuery::Stat => {
-                read.answer = Some(SnapshotAnswer::Stat(Box::new(self.file_info(row, file))));
+                access.ensure(action, subject)?;
+                read.answer = Some(SnapshotAnswer::Stat(shown_file(access, row, file)?.into()));
             }
             SnapshotQuery::List { .. } | SnapshotQuery::ListFrom { .. } => {
-                return Err(Reason::NotDir { kind: file.kind() }.at(&read.path));
+                return Err(access.failure(action, Reason::NotDir { kind: file.kind() }));
             }
-            SnapshotQuery::Resolve { version, as_owner } => {
-                let is_allowed =
-                    may_read(self.user, &file) || (as_owner && self.user.owns(&file.attrs));
-                if !is_allowed {
-                    return Err(Reason::NoReadPermission.at(&read.path));
-                }
+            &SnapshotQuery::Resolve { version, as_owner } => {
+                access.details.owner_overrides = as_owner && !access.may(action, subject)?;
+                access.ensure(action, subject)?;
                 let current = file.version;
                 if version.is_some_and(|version| version != current) {
                     return Err(Reason::NoSuchVersion { current }.at(&read.path));
                 }
-                self.open(row, read, name, inode, file)?;
+                let tags = access.may(Action::ReadTags, subject)?;
+                read.shown = ShownXattrs { tags, others: true };
+                let is_renewable = access.needs_renewal() && !access.details.owner_overrides;
+                let file = access.shown_file(file)?;
+                self.open(row, read, name, inode, file, is_renewable)?;
             }
-            SnapshotQuery::Xattrs => self.read_xattrs(read, &file.attrs)?,
-            SnapshotQuery::Policies => {}
+            SnapshotQuery::Xattrs => {
+                let shown = access.shown_xattrs(subject)?;
+                read.load_xattrs(shown, file.attrs.xattrs);
+            }
+            SnapshotQuery::Policies => access.ensure(action, subject)?,
+            SnapshotQuery::Access(query) => {
+                let report = query.answer(access, subject, None)?;
+                read.answer = Some(SnapshotAnswer::Access(report.into()));
+            }
         }
         Ok(())
     }
@@ -317,6 +374,7 @@ impl SnapshotReader<'_> {
         name: &Name,
         inode: Inode,
         mut file: FileInfo,
+        is_renewable: bool,
     ) -> Result<()> {
         read.missing
             .extend(file.attrs.xattrs.map(ContentRecord::Xattrs));
@@ -340,12 +398,12 @@ impl SnapshotReader<'_> {
                 pages,
             });
         }
-        let is_renewable = !self.user.admin && may_read(self.user, &file);
         let open = stored.filter(|_| is_renewable).map(|content| OpenFile {
             content,
             id: file.attrs.id,
             path: read.path.clone(),
             seen: Some(read.home),
+            was_current: true,
         });
         file.attrs.extensions.set(&InSnapshot(row.id));
         read.answer = Some(SnapshotAnswer::Resolve(Box::new(ResolvedContent {
@@ -358,25 +416,10 @@ impl SnapshotReader<'_> {
         Ok(())
     }
 
-    fn read_xattrs(&self, read: &mut PendingRead, attrs: &Attrs) -> Result<()> {
-        if !self.user.may(attrs, READ) {
-            return Err(Reason::NoReadPermission.at(&read.path));
-        }
-        read.missing.extend(attrs.xattrs.map(ContentRecord::Xattrs));
-        read.answer = Some(SnapshotAnswer::Xattrs(Xattrs::default()));
-        Ok(())
-    }
-
     /// Adds the missing records to the answer, up to the first that this shard lacks. They never
     /// change, so it does not matter which shard of the keyspace owns them.
     fn load_missing(&self, read: &mut PendingRead) -> Result<()> {
         use ContentRecord as Record;
-        let mut no_extents = Vec::new();
-        let (xattrs, extents) = match &mut read.answer {
-            Some(SnapshotAnswer::Resolve(content)) => (&mut content.xattrs, &mut content.extents),
-            Some(SnapshotAnswer::Xattrs(xattrs)) => (xattrs, &mut no_extents),
-            _ => return Ok(()),
-        };
         while let Some(&record) = read.missing.last() {
             let key = match record {
                 Record::Xattrs(id) | Record::Inline(id) | Record::Index(id) => keys::blob(id),
@@ -387,10 +430,19 @@ impl SnapshotReader<'_> {
             };
             read.steps += 1;
             read.missing.pop();
+            let content = match &mut read.answer {
+                Some(SnapshotAnswer::Resolve(content)) => content,
+                answer => {
+                    *answer = Some(SnapshotAnswer::Xattrs(
+                        read.shown.select(self.user, decode(&value)?),
+                    ));
+                    continue;
+                }
+            };
             match record {
-                Record::Xattrs(_) => *xattrs = without_hidden(self.user, decode(&value)?),
-                Record::Inline(_) => *extents = vec![Extent::Inline(value)],
-                Record::Page(_) => *extents = without_users(decode(&value)?),
+                Record::Xattrs(_) => content.set_xattrs(self.user, read.shown, decode(&value)?),
+                Record::Inline(_) => content.extents = vec![Extent::Inline(value)],
+                Record::Page(_) => content.extents = without_users(decode(&value)?),
                 Record::Index(_) => {
                     let index: PageIndex = decode(&value)?;
                     let first = index.pages.first();

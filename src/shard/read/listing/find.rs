@@ -1,17 +1,21 @@
 //! Pure: searches the part of a tree that one shard has, in pages of bounded work. The result is
 //! that of listing every directory as the same user, including the errors.
 
-use crate::read::listing::list::{listed_bytes, page_limit};
-use crate::read::paths::{UserView, dir_info, file_info};
+use crate::read::decisions::PathAccess;
+use crate::read::listing::list::{bare_info, listed_bytes, listing_action, page_limit};
+use crate::read::listing::public::{public_dir, public_file, scan_with_trash};
+use crate::read::paths::{ListedDir, UserView, dir_info, inside};
 use crate::read::records::{dir_record, header, interval_at};
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, Header, decode};
-use crate::schema::steps::Principal;
 use crate::state::intents::first_locked_name;
-use crate::state::permission::{READ, SEARCH};
 use crate::state::write_batch::WriteBatch;
+use crate::versioning::chain::VersionChain;
+use crate::versioning::markers;
 use bytes::Bytes;
-use dfs_core::error::{Error, Reason, Result};
+use dfs_access::{Action, Ancestors, Details, Subject};
+use dfs_core::codec;
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{DEPTH_MAX, NAME_BYTES_MAX, PAGE_BYTES_MAX, PATH_BYTES_MAX};
 use dfs_core::types::{DfsPath, Inode, Kind, Name};
 use dfs_proto::{EntryInfo, FindItem, FindPage, FindPosition, FindRequest, Matcher};
@@ -44,7 +48,23 @@ impl UserView<'_> {
     /// Like [`find`](Self::find), with another bound on the work.
     pub(crate) fn find_within(&self, request: &FindRequest, work_max: usize) -> Result<FindPage> {
         let matcher = request.filter.compile()?;
-        let (inode, record, user) = self.readable_dir(&request.dir)?;
+        let action = listing_action(request.reads_attributes());
+        let ListedDir {
+            inode,
+            record,
+            ancestors,
+        } = match self.dir_for(&request.dir, action, Details::default()) {
+            Err(error)
+                if request.public
+                    && matches!(
+                        error.reason,
+                        Some(Reason::NotDir { .. } | Reason::NoSuchEntry)
+                    ) =>
+            {
+                return self.find_public_file(&request.dir);
+            }
+            listed => listed?,
+        };
         let header = header(self.view)?;
         let names = interval_at(self.view, &header, inode, request.from.first_name())?;
         let next_range = names
@@ -52,7 +72,7 @@ impl UserView<'_> {
             .end;
         let mut search = Search {
             view: self.view,
-            user,
+            seen: self,
             request,
             matcher,
             header,
@@ -63,11 +83,18 @@ impl UserView<'_> {
             work: 0,
             work_max,
         };
-        let allowed = search.check_listing(&record, search.top_depth);
-        allowed.map_err(|reason| reason.at(&request.dir))?;
+        let access = self.at(request.dir.as_str(), &ancestors);
+        if request.public && request.from.0.is_empty() {
+            search.push_public(
+                request.dir.clone(),
+                public_dir(access, search.header.group, inode, &record),
+            )?;
+        }
         let mut open = Vec::new();
-        if request.depth_max != Some(0) && !search.can_skip(inode, &record) {
-            let mut top = search.open(request.dir.clone(), inode, &record, &request.from.0)?;
+        if request.depth_max != Some(0)
+            && let Some(mut top) =
+                search.open(&request.dir, access, inode, &record, &request.from.0)?
+        {
             if let Some(name) = &next_range {
                 top.end = top.end.into_iter().chain([keys::entry(inode, name)]).min();
                 top.locked.take_if(|locked| *locked >= *name);
@@ -87,12 +114,26 @@ impl UserView<'_> {
         }
         Ok(search.page)
     }
+
+    /// Answers a search for what is public at a name that is no directory.
+    fn find_public_file(&self, path: &DfsPath) -> Result<FindPage> {
+        let (walk, chain) = self.chain(path, true)?;
+        let access = self.after(path, &walk);
+        let chain = chain.map_err(|why| access.failure(Action::Lookup, why))?;
+        access.ensure(Action::Lookup, Subject::File(&chain.latest))?;
+        let found = public_file(access, chain)?.map(|info| FindItem::Match(path.clone(), info));
+        Ok(FindPage {
+            items: Vec::from_iter(found),
+            scanned: 1,
+            next: None,
+        })
+    }
 }
 
 /// The state of one request.
 struct Search<'a> {
     view: &'a dyn KeyspaceRead,
-    user: &'a Principal,
+    seen: &'a UserView<'a>,
     request: &'a FindRequest,
     matcher: Matcher,
     header: Header,
@@ -116,24 +157,42 @@ struct OpenDir<'a> {
     locked: Option<Name>,
     /// The rest of the request's position, if that is below this directory.
     from: &'a [Name],
-    /// Whether the user may look up its names.
-    searchable: Result<(), Reason>,
+    /// Those of its entries.
+    ancestors: Ancestors,
+    /// Its inode, if the names behind its delete markers are tested too.
+    with_markers: Option<Inode>,
     /// A longer name has no valid path.
     name_bytes_max: usize,
 }
 
 impl<'a> Search<'a> {
-    /// Finds the keys to read in a directory that the user may list.
+    /// Finds the keys to read in a directory; `None`: it has no matches, or the user may not list it.
     fn open(
-        &self,
-        path: DfsPath,
+        &mut self,
+        path: &DfsPath,
+        access: PathAccess<'_>,
         inode: Inode,
         record: &DirRecord,
         from: &'a [Name],
-    ) -> Result<OpenDir<'a>> {
+    ) -> Result<Option<OpenDir<'a>>> {
+        let own = record.inherited();
+        let may_see_totals = access.may(Action::List, own.subject())?;
+        let action = listing_action(self.request.reads_attributes());
+        if !may_see_totals && let Some(reason) = access.verdict(action, own.subject())?.denial {
+            self.push_error(reason.at(path));
+            return Ok(None);
+        }
+        let uses_totals = may_see_totals && self.can_use_totals(inode, record);
+        if uses_totals && self.has_no_matches(record) {
+            return Ok(None);
+        }
         let depth = path.depth();
+        // Only a policy can open an old version.
+        let has_markers = self.request.public
+            && record.version_stats().markers > 0
+            && access.has_policy(own.subject());
         let mut prefix = keys::rows_of(keys::ENTRIES, inode);
-        if record.stats.dirs == 0 && self.can_use_totals(inode, record) {
+        if record.stats.dirs == 0 && uses_totals {
             // There is nothing to enter, so only the names that can match are read.
             prefix = [&prefix[..], self.name_prefix()].concat().into();
         }
@@ -146,16 +205,17 @@ impl<'a> Search<'a> {
         } else {
             0
         };
-        Ok(OpenDir {
-            path,
+        Ok(Some(OpenDir {
+            path: path.clone(),
             depth,
             start,
             end,
             locked,
             from,
-            searchable: self.user.search(&record.attrs, depth),
+            ancestors: inside(access.ancestors, record),
+            with_markers: has_markers.then_some(inode),
             name_bytes_max,
-        })
+        }))
     }
 
     /// Returns the start of all matching names, as far as it fits in a key.
@@ -178,18 +238,24 @@ impl<'a> Search<'a> {
         let view = self.view;
         let mut entered = None;
         self.work += SEEK_WORK;
-        if dir.end.as_ref().is_none_or(|end| dir.start < *end) {
-            view.scan(&dir.start, dir.end.as_deref(), &mut |key, value| {
-                if self.is_full() {
-                    self.end_page(dir, keys::name_of(key)?)?;
-                    return Ok(false);
-                }
-                let Some(subdir) = self.visit(dir, key, value)? else {
-                    return Ok(true);
-                };
+        let mut visit = |key: &[u8], value: Option<&[u8]>| -> Result<bool> {
+            if self.is_full() {
+                self.end_page(dir, keys::name_of(key)?)?;
+                return Ok(false);
+            }
+            self.visit_marker(dir, key)?;
+            if let Some(value) = value
+                && let Some(subdir) = self.visit(dir, key, value)?
+            {
                 entered = Some((keys::successor(key), subdir));
-                Ok(false)
-            })?;
+            }
+            Ok(entered.is_none())
+        };
+        let end = dir.end.as_deref();
+        match dir.with_markers {
+            _ if end.is_some_and(|end| dir.start[..] >= *end) => {}
+            Some(inode) => scan_with_trash(view, inode, &dir.start, end, &mut visit)?,
+            None => view.scan(&dir.start, end, &mut |key, value| visit(key, Some(value)))?,
         }
         if let Some((rest, subdir)) = entered {
             dir.start = rest;
@@ -207,6 +273,7 @@ impl<'a> Search<'a> {
     fn is_full(&self) -> bool {
         self.page.scanned > 0
             && (self.work >= self.work_max
+                || self.seen.is_spent()
                 || self.page_bytes >= PAGE_BYTES_MAX
                 || self.page.items.len() >= page_limit(self.request.limit as usize))
     }
@@ -219,6 +286,32 @@ impl<'a> Search<'a> {
             return Err(Reason::NameLocked.at(&dir.path));
         }
         self.page.next = Some(next);
+        Ok(())
+    }
+
+    /// Tests the versions behind the delete marker of the name with this key, if that is wanted.
+    #[inline]
+    fn visit_marker(&mut self, dir: &OpenDir<'_>, key: &[u8]) -> Result<()> {
+        let Some(inode) = dir.with_markers else {
+            return Ok(());
+        };
+        let name = keys::name_of(key)?;
+        // An earlier page has tested the ancestors of the position.
+        if dir.from.len() > 1 && dir.from[0] == name {
+            return Ok(());
+        }
+        self.work += 3 * SEEK_WORK;
+        self.page.scanned += 1;
+        let marker = markers::find(self.view, inode, &name)?;
+        marker.map_or(Ok(()), |it| self.visit_public(dir, key, it.row.entry))
+    }
+
+    /// Tests whether a file is public. No request can name one that has no valid path.
+    fn visit_public(&mut self, dir: &OpenDir<'_>, key: &[u8], entry: Entry) -> Result<()> {
+        if let (Some(chain), Ok(path)) = (VersionChain::of(entry), dir.path_of(key)) {
+            let found = public_file(self.seen.at(path.as_str(), &dir.ancestors), chain);
+            self.push_public(path, found)?;
+        }
         Ok(())
     }
 
@@ -270,15 +363,24 @@ impl<'a> Search<'a> {
             .request
             .depth_max
             .is_none_or(|max| level < max as usize);
+        let seen = self.seen;
+        let bare = bare_info(&entry);
         match entry {
             _ if !is_candidate && !descends => {}
+            Entry::File { .. } if self.request.public => self.visit_public(dir, key, entry)?,
             Entry::File { file, .. } => {
                 if self
                     .matcher
                     .matches_record(file.kind(), file.size, Some(&file.attrs))
                 {
-                    let info = EntryInfo::File(file_info(self.user, file));
-                    self.push_match(dir.path_of(key)?, info, bytes);
+                    let path = dir.path_of(key)?;
+                    let access = seen.at(path.as_str(), &dir.ancestors);
+                    let info = self
+                        .request
+                        .attrs
+                        .then(|| access.listed_file(file))
+                        .transpose()?;
+                    self.push_match(path, info.map_or(bare, EntryInfo::File), bytes);
                 }
             }
             Entry::Junction { id, .. } => {
@@ -287,59 +389,43 @@ impl<'a> Search<'a> {
                 self.page.items.push(FindItem::Junction(path, id));
             }
             Entry::Dir { inode, .. } => {
-                self.work += SEEK_WORK;
+                // Building the path takes time for each of its names.
+                self.work += SEEK_WORK + dir.depth;
                 let record = dir_record(self.view, inode)?;
-                if is_candidate
-                    && self
-                        .matcher
-                        .matches_record(Kind::Dir, 0, Some(&record.attrs))
-                {
-                    let info = dir_info(self.user, self.header.group, inode, record.clone());
-                    self.push_match(dir.path_of(key)?, EntryInfo::Dir(info), bytes);
+                let path = dir.path_of(key)?;
+                let access = seen.at(path.as_str(), &dir.ancestors);
+                let shard = self.header.group;
+                let attrs = Some(&record.attrs);
+                if is_candidate && self.request.public {
+                    self.push_public(path.clone(), public_dir(access, shard, inode, &record))?;
+                } else if is_candidate && self.matcher.matches_record(Kind::Dir, 0, attrs) {
+                    let describe = || dir_info(access, shard, inode, record.clone());
+                    let info = self.request.attrs.then(describe).transpose()?;
+                    self.push_match(path.clone(), info.map_or(bare, EntryInfo::Dir), bytes);
                 }
-                match dir
-                    .searchable
-                    .and(self.check_listing(&record, dir.depth + 1))
-                {
-                    _ if !descends => {}
-                    Err(reason) => self.push_error(reason.at(dir.path_of(key)?)),
-                    Ok(()) if self.can_skip(inode, &record) => {}
-                    Ok(()) => {
-                        // Building the path takes time for each of its names.
-                        self.work += dir.depth;
-                        return self.open(dir.path_of(key)?, inode, &record, from).map(Some);
-                    }
+                if descends {
+                    return self.open(&path, access, inode, &record, from);
                 }
             }
         }
         Ok(None)
     }
 
-    /// Checks the permissions that a listing needs on the directory itself.
-    fn check_listing(&self, dir: &DirRecord, depth: usize) -> Result<(), Reason> {
-        if !self.user.may(&dir.attrs, READ) {
-            return Err(Reason::NoReadPermission);
-        }
-        if self.request.reads_attributes() {
-            self.user.search(&dir.attrs, depth)?;
-        }
-        Ok(())
-    }
-
     /// Returns whether the totals of a directory cover all that a walk would show below it. They
-    /// know nothing of child shards, pending transactions or the modes of subdirectories.
+    /// know nothing of child shards, pending transactions or the modes of subdirectories. An
+    /// administrator can at most miss the error for a denied bucket that has no matches.
     fn can_use_totals(&self, inode: Inode, dir: &DirRecord) -> bool {
-        if dir.stats.junctions > 0 {
+        if dir.stats.junctions > 0 || self.request.public {
             return false;
         }
         if self.intent_dirs.contains(&inode) {
             return false;
         }
-        self.user.admin || (dir.stats.dirs == 0 && self.user.may(&dir.attrs, SEARCH))
+        self.seen.user.admin || dir.stats.dirs == 0
     }
 
     /// Returns whether the totals of a directory prove that nothing below it is to be reported.
-    fn can_skip(&self, inode: Inode, dir: &DirRecord) -> bool {
+    fn has_no_matches(&self, dir: &DirRecord) -> bool {
         let filter = &self.request.filter;
         let stats = &dir.stats;
         let candidates = match filter.kind {
@@ -359,16 +445,24 @@ impl<'a> Search<'a> {
             .size
             .is_some_and(|test| stats.bytes < test.bytes_min())
             && dir.subtree_fields().bytes_high == 0;
-        (candidates == 0 || is_too_old || is_too_small) && self.can_use_totals(inode, dir)
+        candidates == 0 || is_too_old || is_too_small
     }
 
-    fn push_match(&mut self, path: DfsPath, mut info: EntryInfo, info_bytes: usize) {
-        if !self.request.attrs {
-            info = EntryInfo::Bare {
-                id: info.id(),
-                kind: info.kind(),
-            };
+    /// Adds the result of a test. One tenant's costly policy does not end the search of all.
+    fn push_public(&mut self, path: DfsPath, found: Result<Option<EntryInfo>>) -> Result<()> {
+        match found {
+            Ok(Some(info)) => {
+                let bytes = codec::encoded_len(&info);
+                self.push_match(path, info, bytes);
+            }
+            Ok(None) => {}
+            Err(error) if error.code == Code::Denied => self.push_error(error),
+            Err(error) => return Err(error),
         }
+        Ok(())
+    }
+
+    fn push_match(&mut self, path: DfsPath, info: EntryInfo, info_bytes: usize) {
         self.page_bytes += path.as_str().len() + info_bytes;
         self.page.items.push(FindItem::Match(path, info));
     }

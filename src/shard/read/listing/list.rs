@@ -1,24 +1,24 @@
 //! Pure: lists a directory's entries and its deletions.
 
 use crate::delegations::has_writer_below;
-use crate::read::paths::{UserView, dir_info, file_info};
+use crate::read::decisions::path_in;
+use crate::read::paths::{ListedDir, UserView, bucket_digests, dir_info, inside};
 use crate::read::records::{dir_record, header, interval_at, partial_layout};
 use crate::schema::keys;
 use crate::schema::ranges::key_bounds;
-use crate::schema::records::{Deleted, DirRecord, Entry, decode};
+use crate::schema::records::{Deleted, Entry, decode};
 use crate::schema::reject::corrupt_record;
-use crate::schema::steps::Principal;
 use crate::state::intents::first_locked_name;
-use crate::state::permission::{READ, SEARCH};
 use bytes::Bytes;
+use dfs_access::{Action, Ancestors, Details};
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{
-    ChunkHash, DfsPath, DirTag, DirVersion, FileId, Inode, Name, NameRange, ShardTime,
+    ChunkHash, DfsPath, DirTag, DirVersion, FileId, GroupId, Inode, Name, NameRange, PolicyAction,
+    ShardTime,
 };
 use dfs_proto::{DeletedInfo, Effect, EntryInfo};
-use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -98,8 +98,9 @@ impl UserView<'_> {
     /// [`list_range`](Self::list_range) instead.
     pub fn list(&self, path: &DfsPath, query: &ListQuery<'_>) -> Result<Listing> {
         let view = self.view;
-        let user = self.user;
-        let (inode, record) = self.listable_dir(path, query.attrs)?;
+        let listed = self.listable_dir(path, query.attrs)?;
+        let inode = listed.inode;
+        let record = &listed.record;
         if partial_layout(view, &header(view)?, inode)?.is_some() {
             return Err(Reason::DirDivided.at(path));
         }
@@ -110,15 +111,17 @@ impl UserView<'_> {
         let tag_suffices = !query.attrs || (record.stats.dirs, record.stats.junctions) == (0, 0);
         let is_known = match query.known {
             None => false,
+            // Which digests and totals a policy shows can depend on the time and on the request.
+            Some(_) if query.attrs && self.is_under_policy(path, &listed) => false,
             Some(known) if known == dir => tag_suffices,
             Some(_) if has_writer_below(view, &header(view)?, path)? => false,
-            known => known == tree_tag(view, user, &record)?,
+            known => known == self.tree_tag(path, &listed)?,
         };
         // The answer stands for all pages, so no name at all may be locked.
         if is_known && first_locked_name(view, inode, None)?.is_none() {
             return Ok(Listing::NotModified);
         }
-        let (entries, more) = self.page(path, inode, &NameRange::default(), query)?;
+        let (entries, more) = self.page(path, &listed, &NameRange::default(), query)?;
         Ok(Listing::Page { dir, entries, more })
     }
 
@@ -131,60 +134,71 @@ impl UserView<'_> {
         start: Option<&Name>,
         query: &ListQuery<'_>,
     ) -> Result<RangePage> {
-        let (inode, record) = self.listable_dir(path, query.attrs)?;
+        let listed = self.listable_dir(path, query.attrs)?;
         let position = start.or(query.after).map_or(&[][..], Name::as_bytes);
-        let interval = interval_at(self.view, &header(self.view)?, inode, position)?;
+        let interval = interval_at(self.view, &header(self.view)?, listed.inode, position)?;
         let interval = interval.ok_or_else(|| Reason::WrongShard.at(path))?;
         let names = NameRange {
             start: start.cloned(),
             ..interval
         };
-        let (entries, more) = self.page(path, inode, &names, query)?;
+        let (entries, more) = self.page(path, &listed, &names, query)?;
         Ok(RangePage {
-            id: record.attrs.id,
+            id: listed.record.attrs.id,
             entries,
             more,
             end: names.end,
         })
     }
 
-    fn listable_dir(&self, path: &DfsPath, attrs: bool) -> Result<(Inode, DirRecord)> {
-        let (inode, record, user) = self.readable_dir(path)?;
-        if attrs {
-            let searched = user.search(&record.attrs, path.depth());
-            searched.map_err(|reason| reason.at(path))?;
-        }
-        Ok((inode, record))
+    fn listable_dir(&self, path: &DfsPath, attrs: bool) -> Result<ListedDir> {
+        self.dir_for(path, listing_action(attrs), Details::default())
+    }
+
+    fn is_under_policy(&self, path: &DfsPath, dir: &ListedDir) -> bool {
+        self.at(path.as_str(), &dir.ancestors)
+            .has_policy(dir.record.inherited().subject())
     }
 
     /// Returns the first entries with these names, and whether there are more.
     fn page(
         &self,
         path: &DfsPath,
-        inode: Inode,
+        dir: &ListedDir,
         names: &NameRange,
         query: &ListQuery<'_>,
     ) -> Result<(Vec<(Name, EntryInfo)>, bool)> {
-        let UserView { view, user } = *self;
+        let view = self.view;
+        let inode = dir.inode;
+        let header = header(view)?;
+        let ancestors = inside(&dir.ancestors, &dir.record);
         let limit = page_limit(query.limit);
         let (mut from, to) = key_bounds(keys::ENTRIES, inode, names);
         if let Some(name) = query.after {
             from = from.max(keys::successor(&keys::entry(inode, name)));
         }
         let mut page = Vec::new();
-        // The positions and inodes of the directories whose attributes are wanted.
-        let mut dirs = Vec::new();
         let mut bytes = 0;
         let mut more = false;
         view.scan(&from, to.as_deref(), &mut |key, value| {
-            more = page.len() == limit || bytes >= PAGE_BYTES_MAX;
+            more = page.len() == limit
+                || bytes >= PAGE_BYTES_MAX
+                || self.is_spent() && !page.is_empty();
             if !more {
                 let entry: Entry = decode(value)?;
                 bytes += key.len() + listed_bytes(&entry, value.len(), query.attrs);
-                if let (Entry::Dir { inode, .. }, true) = (&entry, query.attrs) {
-                    dirs.push((page.len(), *inode));
-                }
-                page.push((keys::name_of(key)?, entry_info(user, entry, query.attrs)));
+                let name = keys::name_of(key)?;
+                let info = if query.attrs {
+                    self.entry_info(
+                        &path_in(path.as_str(), name.as_str()),
+                        &ancestors,
+                        header.group,
+                        entry,
+                    )?
+                } else {
+                    bare_info(&entry)
+                };
+                page.push((name, info));
             }
             Ok(!more)
         })?;
@@ -193,27 +207,73 @@ impl UserView<'_> {
         if locked.is_some_and(|locked| last.is_none_or(|last| locked <= *last)) {
             return Err(Reason::NameLocked.at(path));
         }
-        let header = header(view)?;
         // The validators would not cover queued changes.
-        let has_writer = !dirs.is_empty() && has_writer_below(view, &header, path)?;
-        for (at, inode) in dirs {
-            let mut dir = dir_info(user, header.group, inode, dir_record(view, inode)?);
-            if has_writer {
-                dir.set_subtree_tag(None);
+        if query.attrs && dir.record.stats.dirs > 0 && has_writer_below(view, &header, path)? {
+            for (_, info) in &mut page {
+                if let EntryInfo::Dir(dir) = info {
+                    dir.set_subtree_tag(None);
+                }
             }
-            page[at].1 = EntryInfo::Dir(dir);
         }
         Ok((page, more))
+    }
+
+    /// Returns an entry with its attributes. Those of a junction are only in the child shard.
+    fn entry_info(
+        &self,
+        path: &str,
+        ancestors: &Ancestors,
+        shard: GroupId,
+        entry: Entry,
+    ) -> Result<EntryInfo> {
+        let access = self.at(path, ancestors);
+        match entry {
+            Entry::File { file, .. } => access.listed_file(file).map(EntryInfo::File),
+            Entry::Dir { inode, .. } => {
+                dir_info(access, shard, inode, dir_record(self.view, inode)?).map(EntryInfo::Dir)
+            }
+            Entry::Junction { .. } => Ok(bare_info(&entry)),
+        }
     }
 
     /// Returns the best tag by which to validate a listing of this state later. Errors as
     /// [`list`](Self::list).
     pub fn validator(&self, path: &DfsPath, attrs: bool) -> Result<DirTag> {
-        let (_, record, user) = self.readable_dir(path)?;
-        let id = record.attrs.id;
-        let version = record.version;
-        let tree = tree_tag(self.view, user, &record)?.filter(|_| attrs);
+        let listed = self.readable_dir(path)?;
+        let id = listed.record.attrs.id;
+        let version = listed.record.version;
+        let tree = self.tree_tag(path, &listed)?.filter(|_| attrs);
         Ok(tree.unwrap_or(DirTag { id, version }))
+    }
+
+    /// Returns a tag that changes with everything below a directory, and with the documents above it;
+    /// `None` if its own tag does too, or if it has shards below it. Its version is a hash with the
+    /// highest bit set, which no real one has.
+    ///
+    /// The subtree checksum would let the user test a guess of a private file's content.
+    fn tree_tag(&self, path: &DfsPath, listed: &ListedDir) -> Result<Option<DirTag>> {
+        let dir = &listed.record;
+        let digests = bucket_digests(&listed.ancestors);
+        let access = self.at(path.as_str(), &listed.ancestors);
+        if dir.stats.dirs == 0 && digests.is_empty()
+            || dir.stats.junctions > 0
+            || !access.may(Action::List, dir.inherited().subject())?
+        {
+            return Ok(None);
+        }
+        // A revision names one state only within its shard.
+        let state = (
+            header(self.view)?.group,
+            dir.newest.revision,
+            dir.version,
+            dir.stats,
+            digests,
+        );
+        let hash = ChunkHash::of(&codec::encode(&state)).0;
+        let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes"));
+        let id = dir.attrs.id;
+        let version = DirVersion(hash | (1 << 63));
+        Ok(Some(DirTag { id, version }))
     }
 
     /// Returns the newest `PAGE_ENTRIES_MAX` deletions of a directory that can be undeleted, oldest
@@ -232,7 +292,12 @@ impl UserView<'_> {
     /// directory than in the previous step.
     pub fn deleted_step(&self, path: &DfsPath, earlier: TrashListing) -> Result<TrashListing> {
         let view = self.view;
-        let (inode, ..) = self.readable_dir(path)?;
+        // To a policy, what was deleted is history.
+        let details = Details {
+            policy_action: Some(PolicyAction::ListBucketVersions),
+            ..Details::default()
+        };
+        let inode = self.dir_for(path, Action::ListNames, details)?.inode;
         let time = header(view)?.time;
         let prefix = keys::rows_of(keys::DELETED, inode);
         let (from, mut by_age) = match earlier.next {
@@ -297,36 +362,19 @@ pub fn page_limit(limit: usize) -> usize {
     }
 }
 
-/// Returns a tag that changes with everything below a directory; `None` if it has no subdirectories,
-/// or has shards below it. Its version is a hash with the highest bit set, which no real one has.
-///
-/// The subtree checksum would let the user test a guess of a private file's content.
-fn tree_tag(view: &dyn KeyspaceRead, user: &Principal, dir: &DirRecord) -> Result<Option<DirTag>> {
-    if dir.stats.dirs == 0 || dir.stats.junctions > 0 || !user.may(&dir.attrs, READ | SEARCH) {
-        return Ok(None);
+/// Returns the action of a listing with or without attributes.
+pub(crate) fn listing_action(with_attrs: bool) -> Action {
+    if with_attrs {
+        Action::List
+    } else {
+        Action::ListNames
     }
-    // A revision names one state only within its shard.
-    let state = (
-        header(view)?.group,
-        dir.newest.revision,
-        dir.version,
-        dir.stats,
-    );
-    let hash = ChunkHash::of(&codec::encode(&state)).0;
-    let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes"));
-    let id = dir.attrs.id;
-    let version = DirVersion(hash | (1 << 63));
-    Ok(Some(DirTag { id, version }))
 }
 
-/// Returns what the entry itself holds. The attributes of a directory are in its record, and those of a
-/// junction only in the child shard.
-fn entry_info(user: &Principal, entry: Entry, with_attrs: bool) -> EntryInfo {
-    match entry {
-        Entry::File { file, .. } if with_attrs => EntryInfo::File(file_info(user, file)),
-        entry => EntryInfo::Bare {
-            id: entry.id(),
-            kind: entry.kind(),
-        },
+/// Returns an entry without its attributes.
+pub(crate) fn bare_info(entry: &Entry) -> EntryInfo {
+    EntryInfo::Bare {
+        id: entry.id(),
+        kind: entry.kind(),
     }
 }

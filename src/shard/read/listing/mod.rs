@@ -2,13 +2,14 @@
 //!
 //! - `list`: a directory, and its trash.
 //! - `scan`: the keys of a bucket, in S3's order.
-//! - `find`: the entries of a tree that match a filter.
+//! - `find`: the entries of a tree that match a filter; `public`: its test for what is public.
 //! - `multipart`: multipart uploads and their parts; `uploads`: the unfinished uploads of both kinds.
 //! - `shard_roots`: the child shards below a directory.
 
 mod find;
 pub(super) mod list;
 mod multipart;
+mod public;
 mod scan;
 mod shard_roots;
 pub(super) mod uploads;

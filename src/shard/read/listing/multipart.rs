@@ -1,16 +1,17 @@
 //! Pure: lists multipart uploads and their parts.
 
+use crate::read::decisions::path_in;
 use crate::read::metered::Metered;
-use crate::read::paths::{LookupResult, UserView, dir_path};
-use crate::read::records::{header, owns_name};
+use crate::read::paths::{UserView, dir_path};
 use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{Upload, decode};
 use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
-use dfs_core::error::{Code, Reason, Result};
-use dfs_core::types::{DfsPath, Inode, NameRange, UploadId};
+use dfs_access::{Action, Details, Subject};
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{DfsPath, NameRange, PolicyAction, UploadId};
 use dfs_proto::{MultipartInfo, MultipartQuery, MultipartResponse, PartsPage, UploadsPage};
 
 /// Uploads that one page of a scan looks at. With the longest paths, the page has 2 MiB.
@@ -37,29 +38,19 @@ impl UserView<'_> {
     }
 
     fn parts(&self, path: &DfsPath, id: UploadId, after: u16, limit: u16) -> Result<PartsPage> {
-        let missing = || Reason::NoSuchMultipartUpload.at(path);
-        let (dir, name) = path.parent().zip(path.name()).ok_or_else(missing)?;
-        let user = self.user;
-        let dir = match self.lookup(&dir) {
-            Ok(LookupResult::Dir { inode, record }) => {
-                let allowed = user.search(&record.attrs, dir.depth());
-                allowed.map_err(|reason| reason.at(path))?;
-                inode
-            }
-            Ok(LookupResult::Junction { .. }) => return Err(Reason::WrongShard.at(path)),
-            Err(error) if !matches!(error.code, Code::NotFound | Code::Conflict) => {
-                return Err(error);
-            }
-            Ok(LookupResult::File { .. }) | Err(_) => return Err(missing()),
+        let (walk, found) = self.walk(path)?;
+        let access = self.after(path, &walk);
+        let missing = || access.failure(Action::ListParts, Reason::NoSuchMultipartUpload);
+        let name = path.name().ok_or_else(missing)?;
+        let dir = match walk.parent {
+            Some(dir) => dir,
+            // The name of a shard's root is in its parent.
+            None if found.is_ok() => return Err(Reason::WrongShard.at(path)),
+            None => return Err(missing()),
         };
-        if !owns_name(self.view, &header(self.view)?, dir, &name)? {
-            return Err(Reason::WrongShard.at(path));
-        }
         let rows = MultipartKeys::new(dir, &name, id);
         let upload: Upload = decode(&self.view.get(&rows.upload())?.ok_or_else(missing)?)?;
-        if upload.user != user.uid && !user.admin {
-            return Err(Reason::OtherUsersUpload.at(path));
-        }
+        access.ensure(Action::ListParts, Subject::Upload(upload.user))?;
         let mut page = PartsPage {
             user: upload.user,
             xattrs: upload.details()?.xattrs,
@@ -80,16 +71,31 @@ impl UserView<'_> {
 
     /// Scans the uploads table rather than the tree, which is far larger.
     pub(crate) fn uploads(&self, top: &DfsPath, from: Option<&Bytes>) -> Result<UploadsPage> {
-        let (_, record, user) = self.readable_dir(top)?;
+        let prefix = path_in(top.as_str(), "");
+        let mut details = Details {
+            policy_action: Some(PolicyAction::ListBucketMultipartUploads),
+            ..Details::default()
+        };
+        details.values.prefix = Some(&prefix);
+        let record = self.dir_for(top, Action::ListNames, details)?.record;
         let table = keys::table(keys::UPLOADS);
         let mut page = UploadsPage::default();
         if record.stats.uploads > 0 {
             page.next = Some(from.unwrap_or(&table).max(&table).clone());
         }
         let metered = Metered::new(self.view);
-        let dirs = UserView::new(&metered, user);
+        let seen = UserView::new(&metered, self.user);
+        let is_listed = |path: &DfsPath, subject: Subject<'_>| -> Result<bool> {
+            let (walk, _) = seen.walk(path)?;
+            seen.after(path, &walk)
+                .with(details)
+                .may(Action::ListUploads, subject)
+        };
         for _ in 0..SCANNED_UPLOADS_MAX {
-            let Some(from) = page.next.take_if(|_| !metered.is_spent()) else {
+            let Some(from) = page
+                .next
+                .take_if(|_| !metered.is_spent() && !seen.is_spent())
+            else {
                 break;
             };
             let Some((key, row)) = self.first_upload_row(&from)? else {
@@ -101,11 +107,16 @@ impl UserView<'_> {
                 Some((rows, _, Some(_))) => page.next = Some(rows.upload()),
                 Some((_, id, None)) => {
                     let upload: Upload = decode(&row)?;
-                    if (upload.user == user.uid || user.admin)
-                        && let Some(dir) = dirs.reachable_dir(keys::inode_of(&key)?, top)?
+                    let dir = dir_path(&metered, keys::inode_of(&key)?)?;
+                    let Some(dir) = dir.filter(|dir| dir.is_at_or_below(top)) else {
+                        continue;
+                    };
+                    // A rename above it can make the path too long for a key.
+                    if let Ok(path) = dir.join(&keys::name_of(&key)?)
+                        && is_listed(&path, Subject::Upload(upload.user))?
                     {
                         page.uploads.push(MultipartInfo {
-                            path: dir.join(&keys::name_of(&key)?)?,
+                            path,
                             id,
                             user: upload.user,
                             created: upload.details()?.created,
@@ -121,7 +132,7 @@ impl UserView<'_> {
                     continue;
                 }
                 let root = DfsPath::parse(&child.prefix)?;
-                if root.is_at_or_below(top) && self.may_reach(&root)? {
+                if root.is_at_or_below(top) && is_listed(&root, Subject::DirName)? {
                     page.child_shards.push(root);
                 }
             }
@@ -139,20 +150,5 @@ impl UserView<'_> {
             })?;
         }
         Ok(first)
-    }
-
-    /// Returns the path of a directory, if it is at or below `top` and the user may reach it.
-    fn reachable_dir(&self, dir: Inode, top: &DfsPath) -> Result<Option<DfsPath>> {
-        match dir_path(self.view, dir)? {
-            Some(path) if path.is_at_or_below(top) && self.may_reach(&path)? => Ok(Some(path)),
-            _ => Ok(None),
-        }
-    }
-
-    fn may_reach(&self, path: &DfsPath) -> Result<bool> {
-        match self.lookup(path) {
-            Err(error) if error.code == Code::Denied => Ok(false),
-            found => found.map(|_| true),
-        }
     }
 }

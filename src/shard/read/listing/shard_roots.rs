@@ -6,10 +6,11 @@ use crate::read::records::header;
 use crate::schema::keys;
 use crate::schema::reject::corrupt_record;
 use crate::state::junctions;
-use crate::state::permission::{READ, SEARCH};
+use crate::state::permission::ancestors_of_root;
 use crate::state::snapshots::home;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
+use dfs_access::Action;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::{DirSnapshots, ShardRootsPage};
@@ -23,12 +24,12 @@ impl UserView<'_> {
     /// # Errors
     /// As for a listing of the directory.
     pub fn dir_snapshots(&self, dir: &DfsPath) -> Result<DirSnapshots> {
-        let (inode, record, user) = self.readable_dir(dir)?;
-        if inode != header(self.view)?.root {
+        let listed = self.readable_dir(dir)?;
+        if listed.inode != header(self.view)?.root {
             return Ok(DirSnapshots::default());
         }
-        user.search(&record.attrs, dir.depth())
-            .map_err(|why| why.at(dir))?;
+        self.at(dir.as_str(), &listed.ancestors)
+            .ensure(Action::List, listed.record.inherited().subject())?;
         home::listing(self.view)
     }
 
@@ -45,7 +46,7 @@ impl UserView<'_> {
         let rows = batch.collect(&table, from, SCANNED_SHARDS_MAX + 1)?;
         let mut roots = Vec::new();
         for (scanned, (key, _)) in rows.into_iter().enumerate() {
-            if scanned == SCANNED_SHARDS_MAX || metered.is_spent() {
+            if scanned == SCANNED_SHARDS_MAX || metered.is_spent() || self.is_spent() {
                 let next = Some(key);
                 return Ok(ShardRootsPage { roots, next });
             }
@@ -56,10 +57,7 @@ impl UserView<'_> {
                 continue;
             };
             let root = DfsPath::parse(&link.prefix())?;
-            let mut between = link.dirs.iter().skip(top.depth());
-            if root.is_at_or_below(top)
-                && between.all(|step| self.user.may(&step.within, READ | SEARCH))
-            {
+            if self.may_list_from(top, &root, &ancestors_of_root(Some(&link)))? {
                 roots.push(root);
             }
         }

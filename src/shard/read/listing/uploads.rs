@@ -1,18 +1,19 @@
 //! Pure: lists the unfinished uploads of a shard, native and multipart, for `dfs upload`.
 
 use crate::read::metered::Metered;
-use crate::read::paths::dir_path;
+use crate::read::paths::{UserView, dir_path};
 use crate::read::records::{header, stats};
 use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{GrantedTtl, Upload, decode};
 use crate::schema::reject::corrupt_record;
-use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
+use crate::state::{junctions, resolve};
 use bytes::Bytes;
+use dfs_access::{Action, Principal, Subject};
 use dfs_core::error::Result;
 use dfs_core::limits::MULTIPART_TTL_MS;
-use dfs_core::types::{DfsPath, ShardTime, Uid, UploadId};
+use dfs_core::types::{DfsPath, ShardTime, UploadId};
 use dfs_proto::space::{UnfinishedUpload, UploadPage};
 use dfs_proto::{EntryRef, UploadRef};
 use dfs_store::KeyspaceRead;
@@ -25,8 +26,8 @@ const SCANNED_ROWS_MAX: usize = 512;
 pub struct UploadFilter {
     /// Their targets are at or below this path.
     pub under: DfsPath,
-    /// `None`: those of all users.
-    pub user: Option<Uid>,
+    /// This user may list them, or has started them.
+    pub user: Principal,
 }
 
 /// Returns a page of uploads as of `time`. Those in the trash are left out: they are purged with it.
@@ -46,6 +47,7 @@ pub fn unfinished_uploads(
     let mut part_bytes = 0;
     let from = from.filter(|from| from.starts_with(&table));
     let metered = Metered::new(view);
+    let seen = UserView::new(&metered, &filter.user);
     if stats(view)?.uploads > 0 {
         view.scan(from.unwrap_or(&table), Some(&end), &mut |key, row| {
             let row: Upload = decode(row)?;
@@ -56,14 +58,15 @@ pub fn unfinished_uploads(
                 return Ok(true);
             }
             let parts = std::mem::take(&mut part_bytes);
-            if filter.user.is_none_or(|user| user == row.user)
-                && let Some(mut found) = describe(&metered, key, &row, time)?
+            if let Some(mut found) = describe(&metered, key, &row, time)?
                 && found.path.is_at_or_below(&filter.under)
+                && (may(&seen, Action::ListUploads, &found)?
+                    || row.user == filter.user.uid && may(&seen, Action::AbortUpload, &found)?)
             {
                 found.bytes += parts;
                 page.uploads.push(found);
             }
-            let is_full = scanned >= SCANNED_ROWS_MAX || metered.is_spent();
+            let is_full = scanned >= SCANNED_ROWS_MAX || metered.is_spent() || seen.is_spent();
             page.next = is_full.then(|| keys::successor(key));
             Ok(page.next.is_none())
         })?;
@@ -76,23 +79,36 @@ pub fn unfinished_uploads(
 }
 
 /// Returns one upload of either kind, without the bytes of its parts. `None`: the shard does not
-/// have it.
+/// have it, or the user may not abort it.
 ///
 /// # Errors
 /// As [`unfinished_uploads`].
 pub fn unfinished_upload(
     view: &dyn KeyspaceRead,
+    user: &Principal,
     upload: &UploadRef,
     time: ShardTime,
 ) -> Result<Option<UnfinishedUpload>> {
     let EntryRef { dir, name } = &upload.entry;
     let multipart = MultipartKeys::new(*dir, name, upload.id).upload();
     for key in [keys::upload(*dir, name, upload.id), multipart] {
-        if let Some(row) = view.get(&key)? {
-            return describe(view, &key, &decode(&row)?, time);
+        if let Some(row) = view.get(&key)?
+            && let Some(found) = describe(view, &key, &decode(&row)?, time)?
+            && may(&UserView::new(view, user), Action::AbortUpload, &found)?
+        {
+            return Ok(Some(found));
         }
     }
     Ok(None)
+}
+
+fn may(seen: &UserView<'_>, action: Action, upload: &UnfinishedUpload) -> Result<bool> {
+    let Some(dir) = resolve::live_dir(&mut WriteBatch::new(seen.view)?, upload.upload.entry.dir)?
+    else {
+        return Ok(false);
+    };
+    seen.at(upload.path.as_str(), &dir.ancestors)
+        .may(action, Subject::Upload(upload.user))
 }
 
 fn staged_bytes(row: &Upload) -> u64 {

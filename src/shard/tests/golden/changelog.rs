@@ -17,6 +17,7 @@ fn change_details_encoding_is_stable() {
             mode: 0o750,
             acl: None,
         },
+        has_rules: true,
     };
     let remote = OtherEnd::Remote("/a".into());
     let ends = vec![

@@ -4,28 +4,30 @@
 //! at the limit of items, at the bound on its work, and where another shard's keys begin. It never
 //! skips what it cannot read, because clients delete their copies of the keys that a listing omits.
 //!
+//! - `access`: the action of a scan, and its details.
 //! - `entries`: the entries of one directory, in the order of their keys.
 //! - `names`: those entries, merged with the delete markers.
 
+mod access;
 mod entries;
 mod names;
 
-use crate::read::paths::{LookupResult, UserView, VersionAccess, file_info, may_read};
+use crate::read::decisions::{PathAccess, VersionAccess, path_in};
+use crate::read::paths::{LookupResult, UserView, inside};
 use crate::read::records::{dir_record, header, partial_layout, prefix};
 use crate::schema::keys;
 use crate::schema::ranges::Layout;
 use crate::schema::records::{DirRecord, Entry};
-use crate::schema::steps::Principal;
-use crate::state::permission::{READ, SEARCH};
 use crate::state::write_batch::has_intents;
 use crate::versioning::chain::VersionChain;
-use dfs_core::error::{Error, Reason, Result};
+use access::{action_of, as_unreadable, details_of, ensure_may_start};
+use dfs_access::{Action, Ancestors, Details, Subject};
+use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{Content, DfsPath, DirOrigin, FileInfo, Inode, Kind, VersionHistory};
 use dfs_proto::{
     ScanEntry, ScanItem, ScanMode, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
-use dfs_store::KeyspaceRead;
 use names::{Named, OrderedNames};
 
 /// Records after which a scan stops, however few keys it has found: about the cost of the largest
@@ -57,8 +59,9 @@ impl DirRecord {
 }
 
 impl UserView<'_> {
-    /// Returns the next keys of a bucket that this shard has. The user needs read and search
-    /// permission on the directory of the prefix, and on each below it that no common prefix covers.
+    /// Returns the next keys of a bucket that this shard has. The user must be allowed to list
+    /// the directory of the prefix, and each below it that no common prefix covers. A policy judges all
+    /// of them by the scan's own prefix and delimiter, as in AWS.
     ///
     /// # Errors
     /// As [`lookup`](Self::lookup) for the bucket, and `conflict` if that is a file; `denied` for a
@@ -111,13 +114,16 @@ impl UserView<'_> {
         }
         let is_below_top = root.depth() > top.depth();
         let base = if is_below_top { root } else { top };
-        let user = self.user;
-        let (inode, record) = match self.lookup(&base) {
+        let prefix = path_in(request.bucket.as_str(), &request.prefix);
+        let details = details_of(request, mode, &prefix);
+        let (way, found) = self.walk(&base)?;
+        let access = self.after(&base, &way).with(details);
+        let (inode, record) = match found {
             Ok(LookupResult::Dir { inode, record }) => (inode, record),
             Ok(LookupResult::Junction { .. }) => return Err(Reason::WrongShard.at(&start)),
-            Err(error) if !is_absent(&error) => return Err(error),
-            _ => return self.empty_page(&request.bucket),
+            _ => return self.empty_page(access, request, mode),
         };
+        ensure_may_start(access, request, mode, &record)?;
         let names = base.names().skip(request.bucket.depth());
         let key: String = names.map(|name| format!("{name}/")).collect();
         let mut end = None;
@@ -129,8 +135,8 @@ impl UserView<'_> {
             end = next_foreign_key(&layout, position).map(|it| [key.as_bytes(), &it].concat());
         }
         let mut walk = KeyWalk {
-            view: self.view,
-            user,
+            seen: self,
+            details,
             request,
             mode,
             has_intents: has_intents(self.view)?,
@@ -145,25 +151,21 @@ impl UserView<'_> {
             is_stopped: false,
         };
         if walk.is_within_prefix() {
-            walk.run(inode, record)?;
-            if let Some(end) = walk.end.take().filter(|_| !walk.is_stopped) {
-                walk.position = walk.position.max(end);
-                walk.is_stopped = true;
-            }
+            walk.run(&way.ancestors, inode, record)?;
         }
-        if is_below_top && !walk.is_stopped {
-            walk.position = walk.position.max(position_after_prefix(&walk.key));
-        }
-        let has_more = (is_below_top || walk.is_stopped) && walk.is_within_prefix();
-        Ok(ScanPage {
-            items: walk.items,
-            next: has_more.then_some(walk.position),
-        })
+        Ok(walk.into_page(is_below_top))
     }
 
     /// Returns the response for a prefix that names no directory, unless the bucket is missing too.
-    fn empty_page(&self, bucket: &DfsPath) -> Result<ScanPage> {
-        match self.lookup(bucket) {
+    fn empty_page(
+        &self,
+        access: PathAccess<'_>,
+        request: &ScanRequest,
+        mode: ScanMode,
+    ) -> Result<ScanPage> {
+        access.ensure(action_of(mode), Subject::DirName)?;
+        let bucket = &request.bucket;
+        match UserView::unchecked(self.view).lookup(bucket) {
             Ok(LookupResult::File { file, .. }) => {
                 Err(Reason::NotDir { kind: file.kind() }.at(bucket))
             }
@@ -208,17 +210,10 @@ fn is_versioned(latest: &FileInfo) -> bool {
     latest.attrs.extensions.contains::<VersionHistory>()
 }
 
-fn is_absent(error: &Error) -> bool {
-    matches!(
-        error.reason,
-        Some(Reason::NoSuchEntry | Reason::AncestorNotDir { .. })
-    )
-}
-
 /// The state of one scan.
 struct KeyWalk<'a> {
-    view: &'a dyn KeyspaceRead,
-    user: &'a Principal,
+    seen: &'a UserView<'a>,
+    details: Details<'a>,
     request: &'a ScanRequest,
     mode: ScanMode,
     has_intents: bool,
@@ -240,6 +235,8 @@ struct KeyWalk<'a> {
 /// A directory on the path to the current key.
 struct OpenDir {
     names: OrderedNames,
+    /// Those of its entries.
+    ancestors: Ancestors,
     /// The length of its own key.
     key_len: usize,
     /// The first of its keys that has an intent.
@@ -260,35 +257,62 @@ impl KeyWalk<'_> {
 
     /// Walks the directory with the current key. It does not recurse, because the deepest tree
     /// could overflow the stack.
-    fn run(&mut self, inode: Inode, record: DirRecord) -> Result<()> {
-        let mut open = Vec::from_iter(self.visit_dir(inode, record)?);
+    fn run(&mut self, ancestors: &Ancestors, inode: Inode, record: DirRecord) -> Result<()> {
+        let mut open = Vec::from_iter(self.visit_dir(ancestors, inode, record)?);
         while !self.is_stopped
             && let Some(dir) = open.last_mut()
         {
             self.key.truncate(dir.key_len);
             match self.next_entry(dir)? {
-                Some(entry) => open.extend(self.visit(entry)?),
+                Some(entry) => {
+                    let subdir = self.visit(&dir.ancestors, entry)?;
+                    open.extend(subdir);
+                }
                 None => drop(open.pop()),
             }
+        }
+        if let Some(end) = self.end.take().filter(|_| !self.is_stopped) {
+            self.position = end.max(self.position.clone());
+            self.is_stopped = true;
         }
         Ok(())
     }
 
+    /// Ends the scan. If this shard `is_below_top`, its parent has the next keys.
+    fn into_page(mut self, is_below_top: bool) -> ScanPage {
+        if is_below_top && !self.is_stopped {
+            self.position = self.position.max(position_after_prefix(&self.key));
+        }
+        let has_more = (is_below_top || self.is_stopped) && self.is_within_prefix();
+        ScanPage {
+            items: self.items,
+            next: has_more.then_some(self.position),
+        }
+    }
+
     /// Returns the directory if its entries must be read.
-    fn visit_dir(&mut self, inode: Inode, record: DirRecord) -> Result<Option<OpenDir>> {
-        let is_readable = self.user.may(&record.attrs, READ | SEARCH);
+    fn visit_dir(
+        &mut self,
+        ancestors: &Ancestors,
+        inode: Inode,
+        record: DirRecord,
+    ) -> Result<Option<OpenDir>> {
+        let path = self.path();
+        let access = self.seen.at(&path, ancestors).with(self.details);
+        let verdict = access.verdict(action_of(self.mode), record.inherited().subject())?;
         let is_covered = self.request.common_prefix(&self.key).is_some();
         let has_markers = self.mode != ScanMode::Keys && record.version_stats().markers > 0;
         // The totals do not include a transaction that has committed in another shard.
         let has_files = (record.stats.files > 0 || has_markers) && !self.has_intents;
         let is_empty = record.is_empty() && !has_markers && !self.has_intents;
-        if is_covered && (has_files || !is_readable) {
+        if is_covered && (has_files || !verdict.is_allowed()) {
             self.emit(ScanEntry::CommonPrefix);
             return Ok(None);
         }
-        if !is_readable {
-            return Err(Reason::NoReadPermission.at(self.path()));
+        if let Some(reason) = verdict.denial {
+            return Err(as_unreadable(reason, ancestors.count).at(path));
         }
+        let ancestors = inside(ancestors, &record);
         if record.is_key(self.are_ranges_empty)
             && !self.key.is_empty()
             && self.key.as_bytes() >= &self.position[..]
@@ -300,6 +324,7 @@ impl KeyWalk<'_> {
         }
         Ok(Some(OpenDir {
             names: OrderedNames::new(inode, has_markers),
+            ancestors,
             key_len: self.key.len(),
             locked: self.first_locked_key(inode)?,
         }))
@@ -313,7 +338,7 @@ impl KeyWalk<'_> {
         let rest = self.position.strip_prefix(self.key.as_bytes());
         let next = dir
             .names
-            .next(self.view, rest.unwrap_or(&[]), &mut self.records_left)?;
+            .next(self.seen.view, rest.unwrap_or(&[]), &mut self.records_left)?;
         if let Some((name, _)) = &next {
             self.key.push_str(name);
         }
@@ -331,7 +356,7 @@ impl KeyWalk<'_> {
     }
 
     /// Returns the entry if it is a directory whose entries must be read.
-    fn visit(&mut self, entry: Named) -> Result<Option<OpenDir>> {
+    fn visit(&mut self, ancestors: &Ancestors, entry: Named) -> Result<Option<OpenDir>> {
         if self.is_done(&self.key) {
             return Ok(None);
         }
@@ -339,7 +364,7 @@ impl KeyWalk<'_> {
         let is_progress = self.key.as_bytes() > &self.request.from[..];
         let is_junction = matches!(entry, Some(Entry::Junction { .. }));
         if !self.key.starts_with(&self.request.prefix)
-            || is_progress && (is_junction || self.records_left == 0)
+            || is_progress && (is_junction || self.records_left == 0 || self.seen.is_spent())
         {
             self.position = self.key.clone().into();
             self.is_stopped = true;
@@ -348,6 +373,8 @@ impl KeyWalk<'_> {
         let Some(entry) = entry else {
             return Ok(None);
         };
+        let path = self.path();
+        let access = self.seen.at(&path, ancestors).with(self.details);
         match entry {
             Entry::File {
                 inode,
@@ -356,19 +383,22 @@ impl KeyWalk<'_> {
             } if self.mode != ScanMode::Keys
                 && (is_listed(&file) || old_versions > 0 && is_versioned(&file)) =>
             {
-                self.visit_versions(&VersionChain {
-                    inode,
-                    old_versions,
-                    latest: file,
-                })?;
+                self.visit_versions(
+                    access,
+                    &VersionChain {
+                        inode,
+                        old_versions,
+                        latest: file,
+                    },
+                )?;
                 Ok(None)
             }
             Entry::File {
                 file, old_versions, ..
             } if file.kind() == Kind::File => {
-                let is_readable = may_read(self.user, &file);
+                let is_readable = access.may(Action::Read, Subject::File(&file))?;
                 self.emit(ScanEntry::Object {
-                    file: file_info(self.user, file),
+                    file: access.file_info(file, is_readable)?,
                     old_versions: if is_readable { old_versions } else { 0 },
                 });
                 Ok(None)
@@ -377,22 +407,23 @@ impl KeyWalk<'_> {
             Entry::File { .. } => Ok(None),
             Entry::Dir { inode, .. } => {
                 self.records_left = self.records_left.saturating_sub(1);
-                self.visit_dir(inode, dir_record(self.view, inode)?)
+                self.visit_dir(ancestors, inode, dir_record(self.seen.view, inode)?)
             }
             Entry::Junction { .. } => Err(Reason::WrongShard.at(self.path())),
         }
     }
 
     /// Adds the versions of the current key. If the page ends among them, the key is not done.
-    fn visit_versions(&mut self, chain: &VersionChain) -> Result<()> {
+    fn visit_versions(&mut self, access: PathAccess<'_>, chain: &VersionChain) -> Result<()> {
         let before = match self.mode {
             ScanMode::Versions { before } if self.key.as_bytes() == self.request.from => before,
             _ => None,
         };
-        let is_private = !chain.is_versioned() && !may_read(self.user, &chain.latest);
+        let is_private =
+            !chain.is_versioned() && !access.may(Action::Read, Subject::File(&chain.latest))?;
         if is_private || self.request.common_prefix(&self.key).is_some() {
             if before.is_none() {
-                let file = file_info(self.user, chain.latest.clone());
+                let file = access.listed_file(chain.latest.clone())?;
                 self.emit(ScanEntry::Version {
                     file,
                     is_latest: true,
@@ -400,7 +431,7 @@ impl KeyWalk<'_> {
             }
             return Ok(());
         }
-        let mut access = VersionAccess::new(UserView::new(self.view, self.user), chain);
+        let mut versions = VersionAccess::new(access, chain);
         for number in chain
             .numbers()
             .filter(|number| before.is_none_or(|end| *number < end))
@@ -410,14 +441,15 @@ impl KeyWalk<'_> {
                 break;
             }
             self.records_left = self.records_left.saturating_sub(1);
-            let mut file = chain.read(self.view, number)?;
+            let mut file = chain.read(self.seen.view, number)?;
             // To S3 a link has removed the object. Its id lets a client erase it and empty the bucket.
             if chain.is_versioned() && !is_listed(&file) {
                 file.content = Content::DeleteMarker;
             }
             if is_listed(&file) {
+                let may_read = versions.verdict(&file)?.is_allowed();
                 self.emit(ScanEntry::Version {
-                    file: access.info_with_id(file)?,
+                    file: versions.info_with_id(file, may_read)?,
                     is_latest: number == chain.latest.version,
                 });
             }
@@ -436,7 +468,8 @@ impl KeyWalk<'_> {
         self.items.push(ScanItem { key, entry });
         self.position = position;
         self.items_left -= 1;
-        self.is_stopped = self.items_left == 0 || self.bytes >= PAGE_BYTES_MAX;
+        self.is_stopped =
+            self.items_left == 0 || self.bytes >= PAGE_BYTES_MAX || self.seen.is_spent();
     }
 
     /// Returns the first key of the current directory that has an intent and may still matter to
@@ -447,7 +480,7 @@ impl KeyWalk<'_> {
             let matters = |key: &str| key.starts_with(&self.request.prefix) && !self.is_done(key);
             let rows = keys::rows_of(keys::INTENTS, dir);
             let end = keys::after(&rows);
-            self.view.scan(&rows, end.as_deref(), &mut |row, _| {
+            self.seen.view.scan(&rows, end.as_deref(), &mut |row, _| {
                 let key = format!("{}{}", self.key, keys::name_of(row)?);
                 first = matters(&format!("{key}/")).then_some(key);
                 Ok(first.is_none())
@@ -456,12 +489,11 @@ impl KeyWalk<'_> {
         Ok(first)
     }
 
-    /// Returns the path of the current key, for an error.
+    /// Returns the path of the current key.
     fn path(&self) -> String {
-        let bucket = self.request.bucket.as_str().trim_end_matches('/');
         match self.key.trim_end_matches('/') {
             "" => self.request.bucket.to_string(),
-            key => format!("{bucket}/{key}"),
+            key => path_in(self.request.bucket.as_str(), key),
         }
     }
 }
