@@ -5,8 +5,7 @@ use crate::documents::{CannedAcl, DocumentKind, Documents, PublicAccessBlock};
 use crate::lifecycle::Lifecycle;
 use crate::policy::{Allows, Policy};
 use crate::principal::User;
-use crate::settings::Ceilings;
-use dfs_core::types::Uid;
+use dfs_core::types::{Ceilings, Uid};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -90,6 +89,25 @@ impl Bucket {
         let document = self.documents().get(kind)?;
         let is_bound = document.owner == self.owner && document.path.as_str() == self.split(path).0;
         is_bound.then_some(&document.author)
+    }
+
+    /// Returns whether a user may start a run of its lifecycle rules.
+    pub fn may_run_lifecycle(&self, user: &User) -> bool {
+        user.admin || user.uid == self.owner
+    }
+
+    /// Returns the documents that would grant or expire, but were set for another owner or path.
+    pub fn suspended(&self, path: &str) -> Vec<DocumentKind> {
+        let mut kinds = Vec::new();
+        kinds.extend(
+            self.policy()
+                .filter(|it| it.has_allow())
+                .map(|_| DocumentKind::Policy),
+        );
+        kinds.extend(self.acl().map(|_| DocumentKind::Acl));
+        kinds.extend(self.lifecycle().map(|_| DocumentKind::Lifecycle));
+        kinds.retain(|kind| self.author(*kind, path).is_none());
+        kinds
     }
 
     /// Splits an absolute path in the bucket into the bucket's own and the key, which may be empty.

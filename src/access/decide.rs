@@ -264,7 +264,7 @@ impl Decision<'_> {
             _ => false,
         };
         let author = bucket.author(DocumentKind::Lifecycle, self.target.path);
-        let may_start = self.principal.admin || self.principal.uid == bucket.owner;
+        let may_start = bucket.may_run_lifecycle(self.principal);
         let applies = is_needed && may_start && !self.target.details.is_in_snapshot;
         self.rights_of(author.filter(|_| applies).ok_or(no_rules)?)
             .check(self.action)?;

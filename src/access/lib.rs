@@ -44,6 +44,7 @@ pub use acl::{AccessAcl, Acl, AclEntry, AclTag, DefaultAcl};
 pub use action::Action;
 pub use bucket::Bucket;
 pub use decide::decide;
+pub use dfs_core::types::Ceilings;
 pub use documents::{
     CannedAcl, Document, DocumentKind, Documents, PublicAccessBlock, PublicObject, TAGS_XATTR,
 };
@@ -52,6 +53,6 @@ pub use moves::MoveEnd;
 pub use permissions::{Permissions, READ, SEARCH, SET_GID, STICKY, WRITE};
 pub use principal::{Facts, HeaderFact, LocalUser, Principal, Role, User};
 pub use scope::{KeyActions, Scope};
-pub use settings::{Ceilings, DirSettings, SettingsStart};
+pub use settings::{DirSettings, PolicyFields, SettingsStart, has_own_permissions};
 pub use target::{Ancestors, Details, Subject, Target, UnderPolicy};
 pub use verdict::{Rule, Verdict};

@@ -23,6 +23,17 @@ impl User {
     pub fn is_member(&self, group: Gid) -> bool {
         group == self.gid || self.groups.contains(&group)
     }
+
+    /// Returns these ids without those that the user's account no longer has.
+    pub fn narrowed_to(&self, account: &User) -> User {
+        let mut user = self.clone();
+        user.groups.retain(|group| account.is_member(*group));
+        if !account.is_member(user.gid) {
+            user.gid = account.gid;
+        }
+        user.admin &= account.admin;
+        user
+    }
 }
 
 /// The caller of a request. It dereferences to its `user`.

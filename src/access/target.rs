@@ -3,8 +3,8 @@
 use crate::bucket::Bucket;
 use crate::permissions::Permissions;
 use crate::policy::Values;
-use crate::settings::{Ceilings, DirSettings};
-use dfs_core::types::{Extension, FileInfo, PolicyAction, Uid};
+use crate::settings::DirSettings;
+use dfs_core::types::{Ceilings, Extension, FileInfo, PolicyAction, Uid};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -38,7 +38,7 @@ impl Ancestors {
         if settings.policy.versioning.is_some() {
             self.custodian = Some(settings.custodian.unwrap_or(permissions.uid));
         }
-        self.ceilings = self.ceilings.and(settings.ceilings);
+        self.ceilings = self.ceilings.and(settings.policy.ceilings);
         self.parent = permissions;
         self.count += 1;
     }
@@ -97,7 +97,7 @@ impl<'a> Target<'a> {
     /// Returns the ceilings of the ancestors, and of a directory also its own.
     pub(crate) fn ceilings(&self) -> Ceilings {
         match self.subject {
-            Subject::Dir(_, settings) => self.ancestors.ceilings.and(settings.ceilings),
+            Subject::Dir(_, settings) => self.ancestors.ceilings.and(settings.policy.ceilings),
             _ => self.ancestors.ceilings,
         }
     }

@@ -229,6 +229,7 @@ pub use dfs_proto::{
     Held, HelloResponse, LockInfo, LockScope, LockToken, ModeChange, Op, OpOutput, OpResult,
     RangeMode, Rejection, Removal, StatTag, Target, Write, XattrChange,
 };
+pub use dfs_proto::{AdminStep, LifecycleInfo, LifecycleRecord, ScanPage, SettingKind};
 pub use dfs_proto::{BucketGrant, key_id};
 pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope, NewKey};
 pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};
@@ -236,7 +237,6 @@ pub use dfs_proto::{DirSnapshots, ScheduleInfo, SnapshotAttrs, SnapshotInfo, Sna
 pub use dfs_proto::{EVENT_PAGE_MAX, EventPage, EventQuery};
 pub use dfs_proto::{ExpiryState, NewLock, NewRetention, VersionStep};
 pub use dfs_proto::{Filter, FindPosition, FindRequest, SizeTest};
-pub use dfs_proto::{LifecycleInfo, ScanPage};
 pub use dfs_proto::{Located, PosixAttrs, PosixOptions};
 pub use dfs_proto::{RequestContext, RequestedRole};
 pub use dfs_proto::{ScanEntry, ScanItem, ScanRequest};

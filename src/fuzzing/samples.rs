@@ -216,6 +216,13 @@ fn namespace_ops() -> Vec<Op> {
             kind: dfs_access::DocumentKind::Acl,
             text: Some("public-read".into()),
         },
+        Op::Administer {
+            path: path("/d"),
+            step: Box::new(dfs_proto::AdminStep::SetCeilings {
+                set: dfs_access::Ceilings::NONE,
+                reset: true,
+            }),
+        },
         Op::SetQuota {
             path: path("/d"),
             change: QuotaChange {

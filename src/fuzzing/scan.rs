@@ -25,6 +25,10 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
             version: Some(VersionId::ETag(etag(1))),
         },
         ClientRequest::Lifecycle { bucket: path("/b") },
+        ClientRequest::Tags {
+            path: path("/b/k"),
+            version: Some(VersionId::Null),
+        },
     ]
 }
 
@@ -56,8 +60,8 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
         }),
         ClientResponse::Lifecycle(LifecycleInfo {
             bucket: file().attrs.id,
-            owner: file().attrs.uid,
-            document: Some("1 0 b/{}".into()),
+            rules: "{}".into(),
+            record: Some(dfs_proto::LifecycleRecord::default()),
             now: WallTime(5),
             day_ms: 1_000,
         }),

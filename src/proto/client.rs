@@ -278,6 +278,11 @@ pub enum ClientRequest {
         actions: Vec<Action>,
         who: AccessFor,
     },
+    /// Returns only the attribute with the tags of a version or, with `None`, of a directory.
+    Tags {
+        path: DfsPath,
+        version: Option<VersionId>,
+    },
 }
 
 /// The response to a [`ClientRequest`]. Any request may get `Failed`.

@@ -100,7 +100,7 @@ pub use change::op::{
     AttrChanges, Body, Completion, Edit, EntryRef, ModeChange, MultipartOp, MultipartStep,
     Mutation, Op, PosixOptions, Removal, Target, UploadRef, Write, XattrChange,
 };
-pub use change::policy::AllowLowerTolerance;
+pub use change::policy::{AdminStep, AllowLowerTolerance, LifecycleRecord};
 pub use change::reply::{
     Effect, OpOutput, OpResult, Origin, PosixAttrs, Rejection, is_deferred, is_rejected,
     redirect_deferred, was_redirected,
@@ -137,7 +137,7 @@ pub use peer::{
 pub use read::access::{
     AccessFor, AccessReport, Decision, PublicAction, PublicActions, TagsWithheld,
 };
-pub use read::dir::{DirInfo, SubtreeTag};
+pub use read::dir::{DirInfo, SettingKind, SubtreeTag};
 pub use read::filter::{Filter, Matcher, SizeTest};
 pub use read::find::{FindItem, FindPage, FindPosition, FindRequest};
 pub use read::glob;

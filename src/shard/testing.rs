@@ -7,8 +7,10 @@ use crate::schema::command::{
 use crate::schema::cross_shard::CrossShard;
 use crate::schema::keys;
 use crate::schema::records::{Header, encode};
+use crate::state::changelog::Stamp;
 use crate::state::content::pages;
-use crate::state::dir_delta::{DirDelta, attrs_hash};
+use crate::state::dir_delta::attrs_hash;
+use crate::state::entries;
 use crate::state::subtree::{self, SubtreeIter};
 use crate::state::write_batch::WriteBatch;
 use crate::{apply, check, read};
@@ -259,10 +261,11 @@ impl TestShard {
         };
         by_kind.insert(kind, document);
         record.settings.documents = Documents::new(by_kind).map(Arc::new);
-        let hash = batch.set_dir(inode, Some(record)).unwrap();
-        batch
-            .apply_delta_up(inode, DirDelta::checksum(hash), None)
-            .unwrap();
+        let stamp = Stamp {
+            revision: self.header().revision,
+            wall: self.wall(),
+        };
+        entries::update_dir(&mut batch, stamp, inode, record).unwrap();
         let changes = batch.finish();
         self.keyspace.write(changes);
         self.check();

@@ -161,6 +161,11 @@ impl Policy {
         self.statements.iter().any(Statement::is_public)
     }
 
+    /// Returns whether any statement is an Allow.
+    pub(crate) fn has_allow(&self) -> bool {
+        self.statements.iter().any(|it| !it.is_deny)
+    }
+
     /// Returns whether an effect can depend on the object's tags.
     pub fn tests_existing_tags(&self) -> bool {
         self.tests_existing_tags

@@ -28,8 +28,8 @@ pub struct Args {
 enum Verb {
     /// Delete the objects, old versions, delete markers and uploads that are due
     ///
-    /// You must own the bucket or be an administrator. The run has your permissions, so only an
-    /// administrator's aborts the uploads of other users. Ages follow the cluster's clock.
+    /// You must own the bucket or be an administrator. The run deletes only what both you and
+    /// the author of the rules may delete. Ages follow the cluster's clock.
     #[command(after_help = EXAMPLES)]
     Run {
         /// The name of a bucket in /s3, s3://BUCKET, or the path of its directory
@@ -68,6 +68,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         failures.report(error);
     }
     has_more?;
+    run.clear_failure().await?;
     failures.finish()
 }
 

@@ -48,7 +48,7 @@ dfs policy get /docs";
 ///
 /// Each setting comes from the nearest directory on the path that sets it. The policy of / holds
 /// the defaults of the cluster. Only the owner of a directory or an administrator may change its
-/// policy, and only an administrator its redundancy.
+/// policy, and only an administrator its redundancy and what an administrator has set.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]

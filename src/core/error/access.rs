@@ -2,6 +2,7 @@
 
 use crate::values::{KeyAction, PolicyAction};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Why an action is denied. Sent by position: append only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +24,16 @@ pub enum AccessReason {
     PublicAccessForbidden,
     /// An administrator's ceiling forbids snapshots.
     SnapshotsForbidden,
+    /// An administrator's ceiling forbids compliance mode.
+    ComplianceForbidden,
+    /// The retention is longer than an administrator's ceiling.
+    RetentionAboveCeiling { ms_max: u64 },
+    /// The trash time is longer than an administrator's ceiling.
+    TrashAboveCeiling { ms_max: u64 },
+    /// The operation would change an administrator's setting, or take its path from it.
+    SetByAdmin,
+    /// Deleting the key `d/` would drop the settings or permissions of its directory.
+    HasOwnSettings,
     /// The bucket's public access block forbids it.
     PublicAccessBlocked,
     /// The user is no administrator.
@@ -58,6 +69,17 @@ impl AccessReason {
             Self::NotPublic => "it is not public",
             Self::PublicAccessForbidden => "an administrator has forbidden public access here",
             Self::SnapshotsForbidden => "an administrator has forbidden snapshots here",
+            Self::ComplianceForbidden => "an administrator has forbidden compliance mode here",
+            Self::RetentionAboveCeiling { ms_max } => &format!(
+                "an administrator has limited retentions to {} here",
+                duration(ms_max)
+            ),
+            Self::TrashAboveCeiling { ms_max } => &format!(
+                "an administrator has limited the trash time to {} here",
+                duration(ms_max)
+            ),
+            Self::SetByAdmin => "this would change, move or drop an administrator's setting",
+            Self::HasOwnSettings => "the directory has settings or permissions of its own",
             Self::PublicAccessBlocked => "the bucket's public access block forbids it",
             Self::OnlyAdmin => "only an administrator may do this",
             Self::NotInLockGroup => {
@@ -85,11 +107,29 @@ impl AccessReason {
             Self::VersionWasPrivate | Self::MoveWouldOpen => "ask the file's owner",
             Self::WouldReopenVersion => "erase the older versions first, or ask the file's owner",
             Self::HeldByAdmin | Self::OnlyAdminMovesBuckets => "ask an administrator",
+            Self::ComplianceForbidden | Self::RetentionAboveCeiling { .. } => {
+                "ask for less, or lower the default retention; `dfs policy get` shows it and the ceilings"
+            }
+            Self::TrashAboveCeiling { .. } => "choose a shorter time, or ask an administrator",
+            Self::SetByAdmin => {
+                "ask an administrator, who has set a quota, ceiling, policy or bucket document at or below this path"
+            }
+            Self::HasOwnSettings => "to drop them with it, use `dfs rmdir`",
             Self::PublicAccessBlocked => "change the public access block first",
             Self::NotInLockGroup => {
                 "ask an administrator to run `dfs group add object-lock` and `dfs user set USER --add-group object-lock`"
             }
             Self::NoLifecycleRules => "set the rules again if the bucket has another name or owner",
         }
+    }
+}
+
+/// Whole days are not converted to months and years, which have no exact length.
+fn duration(ms: u64) -> String {
+    const DAY_MS: u64 = 86_400_000;
+    if ms > 0 && ms.is_multiple_of(DAY_MS) {
+        format!("{}d", ms / DAY_MS)
+    } else {
+        humantime::format_duration(Duration::from_millis(ms)).to_string()
     }
 }

@@ -22,6 +22,8 @@ pub struct Policy {
     pub compression: Option<Compression>,
     /// It is never unset, and is inherited by [its own rule](Versioning::inherited).
     pub versioning: Option<Versioning>,
+    /// Those of all ancestors apply too. They have their own operation; setting a policy keeps them.
+    pub ceilings: Ceilings,
 }
 
 impl Policy {
@@ -39,6 +41,7 @@ impl Policy {
             redundancy: self.redundancy.or(parent.redundancy),
             compression: self.compression.or(parent.compression),
             versioning: Versioning::inherited(self.versioning, parent.versioning),
+            ceilings: self.ceilings.and(parent.ceilings),
         }
     }
 
@@ -55,6 +58,15 @@ impl Policy {
                 .is_none_or(DefaultRetention::is_valid)
     }
 
+    /// Returns the storage policy: all fields but the versioning and the ceilings.
+    pub fn storage_policy(self) -> Policy {
+        Policy {
+            versioning: None,
+            ceilings: Ceilings::NONE,
+            ..self
+        }
+    }
+
     /// Returns whether it sets the redundancy or the compression.
     pub fn sets_storage(&self) -> bool {
         self.redundancy.is_some() || self.compression.is_some()
@@ -68,11 +80,12 @@ impl Policy {
 
     /// Returns the settings that result if no ancestor sets the remaining fields.
     pub fn settings(&self) -> Settings {
+        let trash_ms = self.trash_ms.unwrap_or(limits::GRACE_MS_DEFAULT);
         Settings {
             keep_versions: self.keep_versions.unwrap_or(limits::KEEP_VERSIONS_DEFAULT),
             keep_for_ms: self.keep_for_ms.unwrap_or(limits::KEEP_FOR_MS_DEFAULT),
             versions_max: self.versions_max.unwrap_or(limits::VERSIONS_MAX),
-            trash_ms: self.trash_ms.unwrap_or(limits::GRACE_MS_DEFAULT),
+            trash_ms: trash_ms.min(self.ceilings.trash_ms_max.unwrap_or(u64::MAX)),
             chunk_bytes: self.chunk_bytes.unwrap_or(limits::CHUNK_BYTES_DEFAULT),
             inline_bytes: self.inline_bytes.unwrap_or(limits::INLINE_BYTES_DEFAULT),
             upload_ttl_ms: self.upload_ttl_ms.unwrap_or(limits::UPLOAD_TTL_MS_DEFAULT),
@@ -80,6 +93,51 @@ impl Policy {
             redundancy: self.redundancy.unwrap_or_default(),
             compression: self.compression.unwrap_or_default(),
             versioning: self.versioning,
+        }
+    }
+}
+
+/// An administrator's limits on what users may choose below a directory. The default has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ceilings {
+    /// The longest trash time.
+    pub trash_ms_max: Option<u64>,
+    /// The longest retention, counted from the request that sets or extends it.
+    pub retention_ms_max: Option<u64>,
+    pub forbids_compliance: bool,
+    pub forbids_public_access: bool,
+    /// Administrators still create snapshots, which backups need.
+    pub forbids_snapshots: bool,
+}
+
+impl Ceilings {
+    /// Limits nothing.
+    pub const NONE: Ceilings = Ceilings {
+        trash_ms_max: None,
+        retention_ms_max: None,
+        forbids_compliance: false,
+        forbids_public_access: false,
+        forbids_snapshots: false,
+    };
+
+    /// Returns the stricter of each pair of limits.
+    pub fn and(self, other: Ceilings) -> Ceilings {
+        let min = |a: Option<u64>, b| a.into_iter().chain(b).min();
+        Ceilings {
+            trash_ms_max: min(self.trash_ms_max, other.trash_ms_max),
+            retention_ms_max: min(self.retention_ms_max, other.retention_ms_max),
+            ..self.or(other)
+        }
+    }
+
+    /// Returns these ceilings, with each one that is not set taken from `other`.
+    pub fn or(self, other: Ceilings) -> Ceilings {
+        Ceilings {
+            trash_ms_max: self.trash_ms_max.or(other.trash_ms_max),
+            retention_ms_max: self.retention_ms_max.or(other.retention_ms_max),
+            forbids_compliance: self.forbids_compliance || other.forbids_compliance,
+            forbids_public_access: self.forbids_public_access || other.forbids_public_access,
+            forbids_snapshots: self.forbids_snapshots || other.forbids_snapshots,
         }
     }
 }
@@ -112,6 +170,14 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns whether these settings drop trash or old versions that `other` keeps.
+    pub fn keeps_less_than(&self, other: &Settings) -> bool {
+        let has_fewer_versions = self.keep_versions < other.keep_versions
+            || self.keep_for_ms < other.keep_for_ms
+            || self.versions_max < other.versions_max;
+        self.trash_ms < other.trash_ms || has_fewer_versions && self.versioning.is_none()
+    }
+
     /// Returns the retention that each new version gets.
     pub fn default_retention(&self) -> Option<DefaultRetention> {
         self.versioning?.default_retention()

@@ -40,9 +40,8 @@ impl PolicyChange {
         if !inherits {
             return Ok((given, false));
         }
-        let (mut whole, _) = self.apply_to(own)?;
-        // A reset keeps it, and repeating it could undo a concurrent change.
-        whole.versioning = None;
+        // A reset keeps the versioning, and repeating it could undo a concurrent change.
+        let (whole, _) = self.apply_to(own.storage_policy())?;
         Ok((whole, true))
     }
 

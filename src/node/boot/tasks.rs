@@ -12,6 +12,7 @@ use crate::cluster::faults::links::LinkWorker;
 use crate::cluster::faults::probe::ProbeWorker;
 use crate::cluster::faults::reachability::ReachabilityWorker;
 use crate::cluster::quotas::{OwnerCountWorker, UsageWorker};
+use crate::meta::buckets::{BucketMonitor, BucketWorker};
 use crate::meta::locks::wait::LockWaiterWorker;
 use crate::meta::maintenance::MaintenanceWorker;
 use crate::node::Node;
@@ -89,6 +90,11 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn::<UsageWorker>(spawn, &node.cluster);
     runner.spawn::<OwnerCountWorker>(spawn, &node.cluster);
     runner.spawn::<RotationWorker>(spawn, &node.auth);
+    let buckets = Arc::new(BucketMonitor {
+        meta: node.meta.clone(),
+        status: node.status.clone(),
+    });
+    runner.spawn::<BucketWorker>(spawn, &buckets);
     if node.storage.chunk_store().has_chunk_dirs() {
         runner.spawn::<DiskCheckWorker>(spawn, &node.repair);
         runner.spawn::<DiskDrainWorker>(spawn, &node.repair);

@@ -12,8 +12,10 @@
 //! - `locks`: serves the waiters for locks, and says who holds one; `lock_waiters`: their queues.
 //! - `watch`: the polls of watchers, and listings with the revision to watch from.
 //! - `locate`: the routes to shards and the owners of chunks.
+//! - `buckets`: watches the authors, owners and lifecycle runs of buckets.
 //! - `maintenance`: the background task that purges and expires records.
 
+pub(crate) mod buckets;
 mod by_id;
 pub(crate) mod component;
 mod content;

@@ -166,6 +166,9 @@ impl Node {
             ClientRequest::Lifecycle { bucket } => {
                 Box::pin(self.meta.lifecycle(caller, bucket)).await
             }
+            ClientRequest::Tags { path, version } => {
+                Box::pin(self.meta.tags(caller, path, version)).await
+            }
             ClientRequest::Xattrs { path } => Box::pin(self.meta.xattrs(caller, path, level)).await,
             ClientRequest::Policy { path } => Box::pin(self.meta.policy(caller, path, level)).await,
             ClientRequest::Snapshots { path } => {

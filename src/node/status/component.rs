@@ -44,6 +44,8 @@ pub(crate) struct Status {
     pub(super) vitals: Mutex<Vitals>,
     /// The shards that this node leads and that are too large, but cannot be split.
     pub(super) unsplittable: Mutex<Vec<dfs_proto::HealthCheck>>,
+    /// The problems of the buckets in the shards that this node leads.
+    pub(super) bucket_checks: Mutex<Vec<dfs_proto::HealthCheck>>,
     /// For each shard that this node leads and that has snapshots, schedules or recorded copies.
     pub(super) snapshots: Mutex<BTreeMap<GroupId, SnapshotVitals>>,
     /// The chunks whose files were looked up last, and those files.
@@ -85,6 +87,7 @@ impl Status {
             heartbeats: tokio::sync::Mutex::default(),
             vitals: Mutex::default(),
             unsplittable: Mutex::default(),
+            bucket_checks: Mutex::default(),
             snapshots: Mutex::default(),
             lost_files: Mutex::default(),
             metrics: Metrics::default(),

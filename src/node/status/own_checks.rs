@@ -29,6 +29,7 @@ impl Status {
         checks.extend(self.certificate_checks());
         checks.extend(self.snapshot_checks());
         checks.extend(self.unsplittable.lock().clone());
+        checks.extend(self.bucket_checks.lock().clone());
         checks.extend(self.gc_check());
         let followers = self.followers();
         let counters = Counters {
@@ -59,6 +60,11 @@ impl Status {
             warning("shard_too_large", &format!("shard {shard}"), what, hint)
         };
         *self.unsplittable.lock() = shards.take(REPORTED_MAX).map(check).collect();
+    }
+
+    /// Sets the problems of the buckets in the shards that this node leads.
+    pub(crate) fn set_bucket_checks(&self, checks: Vec<HealthCheck>) {
+        *self.bucket_checks.lock() = checks;
     }
 
     /// Returns the message of each problem of this node.

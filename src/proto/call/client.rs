@@ -75,6 +75,8 @@ calls! {
     Lifecycle { bucket: DfsPath } -> LifecycleInfo { Lifecycle(info) => info }
     Find(request: Box<FindRequest>) -> FindPage { Find(page) => page }
     Xattrs { path: DfsPath } -> types::Xattrs { Xattrs(xattrs) => xattrs }
+    Tags { path: DfsPath, version: Option<types::VersionId> }
+        -> types::Xattrs { Xattrs(xattrs) => xattrs }
     Policy { path: DfsPath }
         -> Vec<(DfsPath, types::Policy)> { Policy(policies) => policies }
     Versions { path: DfsPath } -> Vec<FileInfo> { Versions(infos) => infos }

@@ -12,6 +12,7 @@ use crate::change::data::Data;
 use crate::change::lease::LeaseOp;
 use crate::change::object::{ObjectOp, ObjectStep};
 use crate::change::op::{EntryRef, MultipartOp, MultipartStep, Op, Target, Write};
+use crate::change::policy::AdminStep;
 use crate::change::snapshot::{SnapshotOp, SnapshotStep};
 use crate::change::version::VersionStep;
 use dfs_core::types::{
@@ -245,6 +246,10 @@ impl Op {
             Op::SetDocument { path, .. } | Op::SetQuota { path, .. } => {
                 of_settings(path, Audit::Always)
             }
+            Op::Administer { path, step } => match **step {
+                AdminStep::RecordRun { .. } => of_settings(path, Audit::IfDenied),
+                _ => of_settings(path, Audit::Always),
+            },
             Op::Undelete { path } => at(path, R::Restored, Space::NotNeeded, Audit::IfDenied),
             Op::Check {
                 path, precondition, ..
@@ -301,6 +306,7 @@ impl Op {
                 | ObjectStep::Version(..)
                 | ObjectStep::PutDirMarker { .. }
                 | ObjectStep::DeleteDirMarker
+                | ObjectStep::MakeImplicit
                 | ObjectStep::DeleteBucket => Vec::new(),
             },
             Op::Multipart(op) => match &op.step {
@@ -321,6 +327,7 @@ impl Op {
             | Op::SetQuota { .. }
             | Op::Link { .. }
             | Op::Undelete { .. }
+            | Op::Administer { .. }
             | Op::Check { .. }
             | Op::Lease(_)
             | Op::Snapshot(_)
@@ -466,7 +473,7 @@ fn of_object(ObjectOp { path, step, .. }: &ObjectOp) -> OpFacts<'_> {
             on_object(path, Space::NotNeeded, audit)
         }
         ObjectStep::PutDirMarker { .. } => on_marker(Space::Needed),
-        ObjectStep::DeleteDirMarker => on_marker(Space::NotNeeded),
+        ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit => on_marker(Space::NotNeeded),
         ObjectStep::DeleteBucket => clearing(path, Space::NotNeeded, Audit::IfDenied),
         ObjectStep::Version(_, step) => match step {
             VersionStep::SetXattr { .. } => on_object(path, Space::NotNeeded, Audit::IfDenied),

@@ -52,6 +52,9 @@ pub enum ObjectStep {
     /// Changes one version of a file of any kind, also behind a delete marker; `None`: the latest.
     /// Outside a bucket, `bucket_depth` is 0.
     Version(Option<VersionId>, VersionStep),
+    /// Like `DeleteDirMarker`, whatever the permissions of the directory are. Its owner sends this for
+    /// the copy of an implicit directory.
+    MakeImplicit,
 }
 
 /// A version of an object.

@@ -11,6 +11,7 @@ use crate::change::data::Data;
 use crate::change::lease::LeaseOp;
 use crate::change::multipart::PartDigests;
 use crate::change::object::ObjectOp;
+use crate::change::policy::AdminStep;
 use crate::change::snapshot::SnapshotOp;
 use crate::change::version::NewLock;
 use dfs_access::DocumentKind;
@@ -156,6 +157,8 @@ pub enum Op {
         kind: DocumentKind,
         text: Option<String>,
     },
+    /// Changes the ceilings of a directory, or what nodes keep up to date in it. Only for administrators.
+    Administer { path: DfsPath, step: Box<AdminStep> },
 }
 
 impl From<ObjectOp> for Op {

@@ -109,6 +109,7 @@ impl ClientRequest {
             // Each mutation in it has facts of its own.
             R::MutateMany(_) => pathless(K::Other, WriteAll),
             R::Stat { path, .. } | R::StatVersion { path, .. } => read(K::Stat, Entry(path)),
+            R::Tags { path, .. } => read(K::Other, Entry(path)),
             R::StatMany { paths } => read(K::Stat, Entries(paths)),
             R::List { path, .. } => read(K::List, dir(path)),
             R::Scan { request, .. } => {

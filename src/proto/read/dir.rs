@@ -1,8 +1,9 @@
 //! A directory in a response: its attributes, its totals, and the fields that let a diff or a backup
 //! avoid requests.
 
+use dfs_access::DocumentKind;
 use dfs_core::types::{
-    Attrs, DirOrigin, DirTag, DirVersion, GroupId, Policy, Quota, RecursiveStats,
+    Attrs, Ceilings, DirOrigin, DirTag, DirVersion, GroupId, Policy, Quota, RecursiveStats,
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -18,6 +19,7 @@ pub struct DirInfo {
     without_ranges: Option<GroupId>,
     subtree_tag: Option<SubtreeTag>,
     own_policy: Option<Box<Policy>>,
+    documents: u8,
     origin: Option<DirOrigin>,
     has_markers: bool,
     is_behind_junction: bool,
@@ -34,6 +36,7 @@ impl DirInfo {
             without_ranges: None,
             subtree_tag: None,
             own_policy: None,
+            documents: 0,
             origin: None,
             has_markers: false,
             is_behind_junction: false,
@@ -132,6 +135,39 @@ impl DirInfo {
         self.attrs.extensions.get().unwrap_or_default()
     }
 
+    /// Returns whether it is a bucket with this document.
+    pub fn has_document(&self, kind: DocumentKind) -> bool {
+        self.documents & (1 << kind as u8) != 0
+    }
+
+    /// Makes [`has_document`](Self::has_document) true.
+    pub fn note_document(&mut self, kind: DocumentKind) {
+        self.documents |= 1 << kind as u8;
+    }
+
+    /// Returns the kinds of settings that the directory has itself.
+    pub fn own_settings(&self) -> Vec<SettingKind> {
+        let policy = self.own_policy();
+        let all = [
+            (policy.storage_policy() != Policy::default()).then_some(SettingKind::StoragePolicy),
+            policy.versioning.map(|_| SettingKind::Versioning),
+            (policy.ceilings != Ceilings::NONE).then_some(SettingKind::Ceilings),
+            self.quota().is_set().then_some(SettingKind::Quota),
+            (self.documents != 0).then_some(SettingKind::Documents),
+        ];
+        all.into_iter().flatten().collect()
+    }
+
+    /// Names the settings that a copy lacks if it has only those that are `kept`; `None`: it lacks none.
+    pub fn settings_left_out(&self, kept: &[SettingKind]) -> Option<String> {
+        let left = self
+            .own_settings()
+            .into_iter()
+            .filter(|it| !kept.contains(it));
+        let names = Vec::from_iter(left.map(SettingKind::name));
+        (!names.is_empty()).then(|| format!("settings left out: {}", names.join(", ")))
+    }
+
     /// Returns whether this directory of a snapshot was the root of a child shard at that time. The
     /// stats of its ancestors then count only its junction.
     pub fn is_behind_junction(&self) -> bool {
@@ -141,6 +177,29 @@ impl DirInfo {
     /// Makes [`is_behind_junction`](Self::is_behind_junction) true.
     pub fn set_behind_junction(&mut self) {
         self.is_behind_junction = true;
+    }
+}
+
+/// A part of the settings of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingKind {
+    StoragePolicy,
+    /// With Object Lock and the default retention.
+    Versioning,
+    Ceilings,
+    Quota,
+    Documents,
+}
+
+impl SettingKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::StoragePolicy => "storage policy",
+            Self::Versioning => "versioning",
+            Self::Ceilings => "ceilings",
+            Self::Quota => "quota",
+            Self::Documents => "bucket documents",
+        }
     }
 }
 

@@ -4,18 +4,22 @@
 use crate::links;
 use crate::ops::access;
 use crate::schema::records::{DirRecord, Entry, LoggedChange};
-use crate::schema::reject::{StepResult, reject};
+use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
+use crate::state::dir_delta::DirDelta;
 use crate::state::permission;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::settings;
 use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, changelog, entries, junctions, precondition, versions};
+use crate::state::{attrs, changelog, checksum, entries, junctions, precondition, versions};
 use crate::versioning::tree;
-use dfs_access::{Action, Details, Subject};
-use dfs_core::error::{Invalid, Reason};
-use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Policy, Precondition, QuotaChange};
-use dfs_proto::{AttrChanges, Effect, OpOutput};
+use dfs_access::{Action, Details, DocumentKind, Subject};
+use dfs_core::error::{AccessReason, Invalid, Reason};
+use dfs_core::types::{
+    DfsPath, DirOrigin, Inode, Kind, Policy, PolicyAction, Precondition, QuotaChange, Versioning,
+};
+use dfs_proto::{AdminStep, AttrChanges, Effect, LifecycleRecord, OpOutput};
 
 /// Applies `Op::SetAttrs`.
 pub(crate) fn set_attrs(
@@ -77,30 +81,124 @@ pub(crate) fn set_policy(
         return reject(Reason::NotDir { kind });
     };
     let mut record = batch.dir(inode)?.clone();
-    // Only the owner may set a policy, because it decides how long other users' history is kept.
-    permission::authorize(
-        batch,
-        caller,
-        Action::ChangeSettings,
-        location.as_ref(),
-        &found.entry,
-        Details::default(),
-    )?;
+    let old = record.settings.policy;
     let mut policy = if reset {
         *set
     } else {
         set.or(&record.settings.policy)
     };
     policy.versioning = record.settings.policy.versioning;
+    policy.ceilings = old.ceilings;
+    let inherited = match &location {
+        Some(location) => location.policy(),
+        None => resolve::inherited_policy(batch.parent_link()?.as_ref()),
+    };
+    for details in policy_actions(set, &old.or(&inherited), &policy.or(&inherited), reset) {
+        let action = Action::ChangeSettings;
+        permission::authorize(
+            batch,
+            caller,
+            action,
+            location.as_ref(),
+            &found.entry,
+            details,
+        )?;
+    }
     if let Some(wanted) = set.versioning {
         (policy.versioning, record.settings.custodian) =
             tree::configure(batch, caller, location.as_ref(), &found.entry, wanted)?;
     }
-    // A redundancy restricts which nodes may stop or leave, so it concerns the whole cluster.
-    if policy.redundancy != record.settings.policy.redundancy && !caller.user.admin {
-        return reject(Reason::OnlyAdminSetsRedundancy);
+    if policy.redundancy != old.redundancy {
+        let denial = Reason::OnlyAdminSetsRedundancy;
+        authorize_admin(batch, caller, location.as_ref(), &found.entry, denial)?;
     }
+    settings::ensure_policy_within(inherited.ceilings.and(old.ceilings), &old, &policy)?;
     record.settings.policy = policy;
+    if caller.user.admin {
+        // A reset repeats the fields that it keeps. Otherwise, naming a field is enough.
+        let base = if reset { &old } else { &Policy::default() };
+        record.settings.note_admin_fields(base, set);
+    }
+    let is_changed = change_dir(batch, caller, location, inode, record)?;
+    Ok(found.entry.output(effect(is_changed)))
+}
+
+/// Returns the actions, at least one, that a bucket policy sees in a change of the policy in effect.
+fn policy_actions(set: &Policy, old: &Policy, new: &Policy, reset: bool) -> Vec<Details<'static>> {
+    let mut actions = Vec::from_iter(set.versioning.map(|state| match state {
+        Versioning::Locked(_) => PolicyAction::PutBucketObjectLockConfiguration,
+        Versioning::Enabled | Versioning::Suspended => PolicyAction::PutBucketVersioning,
+    }));
+    if reset || actions.is_empty() || set.storage_policy() != Policy::default() {
+        // Like lifecycle rules, a storage policy decides how long history is kept.
+        actions.push(PolicyAction::PutLifecycleConfiguration);
+    }
+    if new.settings().keeps_less_than(&old.settings()) {
+        actions.push(PolicyAction::DeleteObjectVersion);
+    }
+    let details = |action: PolicyAction| Details {
+        policy_action: Some(action),
+        is_recursive: action.is_on_objects(),
+        ..Details::default()
+    };
+    actions.into_iter().map(details).collect()
+}
+
+/// Decides `Action::Administer`. An ordinary user gets this denial.
+fn authorize_admin(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: Option<&EntryLocation>,
+    entry: &Entry,
+    denial: Reason,
+) -> StepResult<()> {
+    let details = Details::default();
+    match permission::authorize(batch, caller, Action::Administer, location, entry, details) {
+        Err(OpError::Rejected(why)) if why.reason == Reason::Access(AccessReason::OnlyAdmin) => {
+            reject(denial)
+        }
+        verdict => verdict,
+    }
+}
+
+/// Applies `Op::Administer`.
+pub(crate) fn administer(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+    step: &AdminStep,
+) -> StepResult<OpOutput> {
+    let (location, found) = find_subject(batch, caller, path, Precondition::Any)?;
+    let denial = AccessReason::OnlyAdmin.into();
+    authorize_admin(batch, caller, location.as_ref(), &found.entry, denial)?;
+    let Entry::Dir { inode, .. } = found.entry else {
+        let kind = found.entry.kind();
+        return reject(Reason::NotDir { kind });
+    };
+    let mut record = batch.dir(inode)?.clone();
+    match step {
+        AdminStep::SetCeilings { set, reset } => {
+            let ceilings = &mut record.settings.policy.ceilings;
+            *ceilings = if *reset { *set } else { set.or(*ceilings) };
+        }
+        AdminStep::NarrowAuthor(account) => record.settings.narrow_author(account),
+        AdminStep::RecordRun { old, new } => {
+            if new.position.len() + new.failure.as_ref().map_or(0, String::len)
+                > LifecycleRecord::BYTES_MAX
+            {
+                return reject(Reason::Invalid(Invalid::Payload));
+            }
+            let has_rules = record.settings.document(DocumentKind::Lifecycle).is_some();
+            let is_current = has_rules && record.attrs.extensions.get() == *old;
+            if is_current {
+                // Clients do not see this field, so neither a watch nor a cache learns of it.
+                record.attrs.extensions.set(new);
+                let hash = batch.set_dir(inode, Some(record))?;
+                checksum::propagate(batch, inode, DirDelta::checksum(hash))?;
+            }
+            return Ok(found.entry.output(effect(is_current)));
+        }
+    }
     let is_changed = change_dir(batch, caller, location, inode, record)?;
     Ok(found.entry.output(effect(is_changed)))
 }
@@ -112,10 +210,9 @@ pub(crate) fn set_quota(
     path: &DfsPath,
     change: QuotaChange,
 ) -> StepResult<OpOutput> {
-    if !caller.user.admin {
-        return reject(Reason::OnlyAdminSetsQuota);
-    }
     let (location, found) = find_subject(batch, caller, path, Precondition::Any)?;
+    let denial = Reason::OnlyAdminSetsQuota;
+    authorize_admin(batch, caller, location.as_ref(), &found.entry, denial)?;
     let Entry::Dir { inode, .. } = found.entry else {
         let kind = found.entry.kind();
         return reject(Reason::NotDir { kind });
@@ -158,6 +255,7 @@ pub(crate) fn change_dir(
     inode: Inode,
     mut record: DirRecord,
 ) -> StepResult<bool> {
+    settings::ensure_may_replace(batch, caller, location.as_ref(), inode, &record.settings)?;
     let before = batch.dir(inode)?;
     if *before == record {
         return Ok(false);
@@ -167,6 +265,10 @@ pub(crate) fn change_dir(
     }
     if record.attrs.uid != before.attrs.uid && record.settings.custodian.is_some() {
         record.settings.custodian = Some(record.attrs.uid);
+    }
+    let rules = DocumentKind::Lifecycle;
+    if before.settings.document(rules) != record.settings.document(rules) {
+        record.attrs.extensions.take::<LifecycleRecord>();
     }
     let old_xattrs = before.attrs.xattrs;
     if before.inherited() != record.inherited() {

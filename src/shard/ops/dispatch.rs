@@ -90,6 +90,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             objects::set_document(batch, caller, path, *kind, text.as_deref())
         }
         Op::SetQuota { path, change } => attrs::set_quota(batch, caller, path, *change),
+        Op::Administer { path, step } => attrs::administer(batch, caller, path, step),
         Op::Undelete { path } => remove::undelete(batch, caller, path),
         Op::Check {
             path, precondition, ..

@@ -11,7 +11,7 @@
 //! - `objects`: keys and buckets, with their implicit directories.
 //! - `pins`: keeps dropped versions for their readers.
 //! - [`leases`]: locks, and the check of all other operations against them.
-//! - `attrs`: sets attributes, policies and quotas.
+//! - `attrs`: sets attributes, policies, quotas and ceilings.
 //! - `check`: checks a precondition.
 //! - `posix`: the ids that a mount expects, and the attributes in its results.
 //! - `remove`: removes and undeletes entries.

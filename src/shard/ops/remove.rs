@@ -9,6 +9,7 @@ use crate::schema::records::{Entry, LoggedChange};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::{EntryLocation, StoredEntry};
+use crate::state::settings;
 use crate::state::trash::StoredDeletion;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, junctions, resolve, trash};
@@ -67,6 +68,7 @@ pub(crate) fn remove(
             if let Err(denial) = may_remove {
                 // The client would go on entry by entry, and remove all but the locked files.
                 object_lock::ensure_none_in(batch, caller.wall, &found.entry)?;
+                settings::ensure_may_unlink(batch, caller, &location, &found.entry)?;
                 return Err(denial);
             }
             junctions::ensure_no_snapshots(batch, &found.entry)?;
@@ -125,6 +127,7 @@ pub(crate) fn discard(
     trash_ms: u64,
 ) -> StepResult<OpOutput> {
     object_lock::ensure_none_in(batch, caller.wall, &found.entry)?;
+    settings::ensure_may_unlink(batch, caller, location, &found.entry)?;
     let effect = Effect::Removed { trash_ms };
     let output = access::output(batch, caller, location, &found.entry, effect)?;
     let id = found.entry.id();

@@ -11,6 +11,7 @@ use crate::state::caller::Caller;
 use crate::state::changelog::{self, Stamp};
 use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::settings;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{entries, junctions};
 use crate::versioning::renames::RenameCheck;
@@ -203,6 +204,7 @@ pub(crate) fn authorize_source(
     changes_parent: bool,
 ) -> StepResult<()> {
     access::move_away(batch, caller, location, entry, changes_parent)?;
+    settings::ensure_may_unlink(batch, caller, location, entry)?;
     if replace == Replacement::Exchange {
         access::create(batch, caller, location, entry.kind())?;
     }
@@ -276,6 +278,7 @@ fn validate_replacement(
         return junctions::before_change(batch, replaced);
     }
     access::unlink(batch, caller, target, replaced)?;
+    settings::ensure_may_unlink(batch, caller, target, replaced)?;
     match (moved, replaced.kind()) {
         (Kind::Dir, Kind::Dir) => before_rmdir(batch, replaced),
         (Kind::Dir, kind) => reject(Reason::NotDir { kind }),

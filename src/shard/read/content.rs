@@ -211,6 +211,24 @@ impl UserView<'_> {
         denial.map_or(Ok(all), |reason| Err(reason.at(path)))
     }
 
+    /// Returns only the attribute with the tags of a version or, with `None`, of a directory. Errors as
+    /// [`resolve`](Self::resolve).
+    pub fn tags(&self, path: &DfsPath, version: Option<VersionId>) -> Result<Xattrs> {
+        let mut xattrs = match version {
+            Some(_) => {
+                let (walk, chain) = self.chain(path, true)?;
+                let access = self.after(path, &walk);
+                let (chain, file) = select(access, chain, version)?;
+                let mut versions = VersionAccess::new(access, &chain);
+                access.ensure(Action::ReadTags, versions.read_of(&file)?.1)?;
+                blobs::xattrs(self.view, file.attrs.xattrs)?
+            }
+            None => self.xattrs(path)?,
+        };
+        xattrs.0.retain(|name, _| name == TAGS_XATTR);
+        Ok(xattrs)
+    }
+
     /// Returns the extended attributes of a directory or of a file's current version.
     ///
     /// # Errors

@@ -34,6 +34,7 @@ mod records;
 mod trace;
 mod unchecked;
 
+pub use background::buckets::{BucketState, buckets};
 pub use background::changes::changes_due;
 pub use background::due::{
     Due, VersionsWalk, deletions_due, dirs_due, has_retentions, history_due, is_own, leases_due,

@@ -439,6 +439,7 @@ pub(super) fn dir_info(
     let tag = subtree_tag(shard, inode, &record, access.ancestors);
     let policy = record.settings.policy;
     let quota = record.settings.quota;
+    let documents = record.settings.documents.clone();
     let origin = record.origin;
     let has_ranges = record.division().ranges > 0;
     let has_markers = record.version_stats().markers > 0;
@@ -454,6 +455,9 @@ pub(super) fn dir_info(
         dir.withhold_stats();
     }
     dir.set_own_policy(policy);
+    for kind in documents.iter().flat_map(|it| it.by_kind().keys()) {
+        dir.note_document(*kind);
+    }
     dir.attrs.extensions.set_or_remove(&quota);
     dir.set_origin(origin);
     dir.set_has_markers(has_markers && dir.is_readable());

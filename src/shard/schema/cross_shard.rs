@@ -152,6 +152,12 @@ impl Reattachment {
         from.is_some() && (from != to || self.changes_parent_dir())
     }
 
+    /// Returns whether the shard's root or an ancestor is renamed or removed.
+    pub fn loses_path(&self) -> bool {
+        let [from, to] = [&self.from, &self.to].map(|link| link.as_ref().map(ParentLink::prefix));
+        self.unlinks_root() || from.is_some() && from != to
+    }
+
     /// Returns the change by which a shard keeps its path, but gets another parent.
     pub fn handover(shard: GroupId, from: ParentLink, parent: GroupId) -> Reattachment {
         let dirs = from.dirs.clone();

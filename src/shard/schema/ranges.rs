@@ -14,6 +14,7 @@ use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{
     Attrs, Extension, GroupId, Inode, Name, NameRange, RecursiveStats, Timestamp,
 };
+use dfs_proto::LifecycleRecord;
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 
@@ -238,6 +239,7 @@ impl DirRecord {
         self.attrs.extensions.take::<SubtreeFields>();
         self.attrs.extensions.take::<VersionStats>();
         self.attrs.extensions.take::<Division>();
+        self.attrs.extensions.take::<LifecycleRecord>();
         self.attrs
     }
 

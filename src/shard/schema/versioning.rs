@@ -59,6 +59,10 @@ pub struct VersionStats {
     pub markers: u64,
     /// Entries and marker rows that have `VersionHistory::may_be_locked`.
     pub locked: u64,
+    /// Directories with an administrator's setting.
+    pub admin_dirs: u64,
+    /// Directories with documents.
+    pub buckets: u64,
 }
 
 impl Extension for VersionStats {
@@ -74,6 +78,7 @@ impl VersionStats {
                 .file()
                 .is_some_and(|file| file.history().may_be_locked)
                 .into(),
+            ..VersionStats::default()
         }
     }
 
@@ -82,11 +87,23 @@ impl VersionStats {
         VersionStats {
             markers: with(self.markers, other.markers),
             locked: with(self.locked, other.locked),
+            admin_dirs: with(self.admin_dirs, other.admin_dirs),
+            buckets: with(self.buckets, other.buckets),
         }
     }
 }
 
 impl DirRecord {
+    /// Like [`version_stats`](Self::version_stats), with the directory itself.
+    pub(crate) fn tree_stats(&self) -> VersionStats {
+        let own = VersionStats {
+            admin_dirs: self.settings.has_admin_setting().into(),
+            buckets: self.settings.documents.is_some().into(),
+            ..VersionStats::default()
+        };
+        self.version_stats().zip(own, u64::wrapping_add)
+    }
+
     /// Returns the totals below the directory in its own shard, without removed subtrees.
     pub fn version_stats(&self) -> VersionStats {
         self.attrs.extensions.get().unwrap_or_default()

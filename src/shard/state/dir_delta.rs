@@ -43,7 +43,7 @@ impl DirDelta {
         DirDelta {
             stats: record.stats.zip(own, u64::wrapping_add),
             bytes_high: record.subtree_fields().bytes_high,
-            versions: record.version_stats(),
+            versions: record.tree_stats(),
             checksum: record.checksum,
             newest: record.newest,
         }

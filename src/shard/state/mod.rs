@@ -5,6 +5,7 @@
 //! - `entries`, `trash`: change entries, directory records and deletions.
 //! - `attrs`, `precondition`: the rules for attribute changes and for conditions.
 //! - [`permission`]: what the mode bits allow a user.
+//! - `settings`: who may drop a directory's settings, and what its ceilings reject.
 //! - `dir_delta`, `checksum`: recursive stats and subtree checksums.
 //! - `content`: the records that hold the content of files, and their edits.
 //! - `versions`: old versions.
@@ -28,6 +29,7 @@ pub(crate) mod leases;
 pub mod permission;
 pub(crate) mod precondition;
 pub(crate) mod resolve;
+pub(crate) mod settings;
 pub mod snapshots;
 pub mod subtree;
 pub(crate) mod tags;

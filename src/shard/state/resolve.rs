@@ -74,6 +74,11 @@ impl EntryLocation {
         &self.dir.ancestors.parent
     }
 
+    /// Returns the policy that the name inherits.
+    pub fn policy(&self) -> Policy {
+        self.dir.policy
+    }
+
     /// Returns what its ancestors contribute to an access decision.
     pub fn ancestors(&self) -> &Ancestors {
         &self.dir.ancestors

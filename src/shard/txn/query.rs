@@ -18,6 +18,7 @@ use crate::state::caller::Caller;
 use crate::state::intents::{ensure_attached, ensure_no_intent_below};
 use crate::state::junctions::is_child_reconciled;
 use crate::state::leases::{locks, ranges};
+use crate::state::settings;
 use crate::state::write_batch::WriteBatch;
 use crate::transfer::export::{self, Cursor, TreeLimits};
 use crate::txn::lookup::{self, Lookup, ShardLookup};
@@ -267,8 +268,12 @@ pub fn respond(
             reattachment,
             is_purge,
         } => {
-            access::reattachment(batch, &user, &reattachment, is_purge)?;
-            renames::check_root(batch, &user, &reattachment).map(|()| Response::Accepts)
+            settings::ensure_may_unlink_dir(batch, &user, None, batch.header().root)?;
+            if reattachment.unlinks_root() {
+                access::reattachment(batch, &user, &reattachment, is_purge)?;
+                renames::check_root(batch, &user, &reattachment)?;
+            }
+            Ok(Response::Accepts)
         }
         Query::MergeTree {
             txn,

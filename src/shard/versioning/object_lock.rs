@@ -12,6 +12,7 @@ use crate::state::caller::Caller;
 use crate::state::junctions;
 use crate::state::permission::require;
 use crate::state::resolve::EntryLocation;
+use crate::state::settings;
 use crate::state::subtree::DirRow;
 use crate::state::write_batch::WriteBatch;
 use crate::versioning::chain::VersionChain;
@@ -234,6 +235,7 @@ pub(crate) fn lock_new_version(
         require(batch, caller, action, location, Subject::Name, details)?;
     }
     if let Some(new) = retention.or(default) {
+        settings::ensure_retention_within(caller, location, new)?;
         file.attrs.extensions.set(&start(batch, new)?);
     }
     if lock.legal_hold {
@@ -276,6 +278,9 @@ pub(crate) fn set_retention(
 ) -> StepResult<()> {
     if new.is_some_and(|new| new.duration_ms == 0) {
         return reject(VersioningReason::InvalidRetention);
+    }
+    if let Some(new) = new {
+        settings::ensure_retention_within(caller, location, new)?;
     }
     let mut new = new.map(|new| start(batch, new)).transpose()?;
     match (file.retention(), &mut new) {

@@ -18,7 +18,6 @@ OWNER = "lifecycle-owner"
 PAST = {"Date": datetime(2020, 1, 1, tzinfo=UTC)}
 TAG = {"Key": "class", "Value": "a b"}
 ABORT = {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}}
-SCHEDULE = "trusted.dfs.bucket.lifecycle-run"
 
 
 def set_rules(s3, bucket, *rules):
@@ -37,6 +36,12 @@ def counts(output):
 
 def run(cluster, *args, status=0):
     return counts(cluster.dfs("--json", "lifecycle", "run", *args, status=status).stdout)
+
+
+def message_of(cluster, code, bucket):
+    """Returns what the health checks with this code say about a bucket."""
+    checks = json.loads(cluster.dfs("--json", "status", status=None).stdout)["checks"]
+    return "".join(it["message"] for it in checks if it["code"] == code and f"/s3/{bucket}" in it["message"])
 
 
 def history(s3, bucket):
@@ -148,6 +153,9 @@ def test_filters_headers_and_a_dry_run(cluster, s3, bucket):
 
     cluster.dfs("mv", f"/s3/{bucket}", f"/s3/{bucket}-saved")
     assert b"another owner or name" in cluster.dfs("lifecycle", "run", f"{bucket}-saved", status=4).stderr
+    until(lambda: "lifecycle rules" in message_of(cluster, "bucket_suspended", bucket), "status names it")
+    s3.delete_bucket_lifecycle(Bucket=f"{bucket}-saved")
+    until(lambda: not message_of(cluster, "bucket_suspended", bucket), "the check has cleared")
 
 
 def test_locked_versions_are_retained(cluster, s3, bucket):
@@ -225,7 +233,7 @@ def test_a_run_spares_what_changes_meanwhile_and_stops_with_its_rules(
         s3.put_object_tagging(Bucket=bucket, Key=retagged, Tagging={"TagSet": [TAG]})
         s3.delete_object(Bucket=bucket, Key=recreated)
         s3.put_object(Bucket=bucket, Key=recreated)
-        s3.delete_bucket_lifecycle(Bucket=bucket)
+        set_rules(s3, bucket, ABORT)
     output, errors = process.communicate()
     assert (process.returncode, counts(output)) == (4, {"expired": 497})
     assert b"have changed" in errors
@@ -265,14 +273,43 @@ def test_a_gateway_empties_a_bucket_whose_leader_has_none(new_cluster):
 def test_a_restarted_node_continues_an_interrupted_run(new_cluster, tmp_path):
     cluster = new_cluster(1)
     s3, bucket = cluster.s3(), cluster.bucket()
-    keys = fill(cluster, bucket, tmp_path, 4)
+    keys = fill(cluster, bucket, tmp_path, 5000)
     set_rules(s3, bucket, {"Expiration": PAST})
-    saved_ms = int((datetime.now(UTC) - timedelta(minutes=6)).timestamp() * 1000)
-    cluster.dfs("xattr", "set", f"/s3/{bucket}", SCHEDULE, f"{saved_ms} 7 {keys[2]}")
+    cluster.dfs("config", "set", "--yes", "lifecycle_day", "1s")
+    until(lambda: cluster.raw("HEAD", f"/{bucket}/{keys[0]}").status == 404, "the run deletes", interval=0)
     cluster.nodes[0].kill()
     cluster.nodes[0].start()
-    until(lambda: "applied lifecycle rules" in cluster.nodes[0].log(), "the run ends")
-    assert keys_of(cluster.s3(), bucket) == keys[:2]
+    until(lambda: not keys_of(cluster.s3(), bucket), "the run ends")
+
+
+def test_rules_have_the_rights_of_their_author_and_their_failures_show(new_cluster):
+    cluster = new_cluster(1)
+    cluster.dfs("user", "add", OWNER, "--group", OWNER, "--group", "staff")
+    owner, admin = cluster.s3(key=cluster.key(user=OWNER)), cluster.s3()
+    owner.create_bucket(Bucket="logs")
+    cluster.dfs("mkdir", "--mode", "770", "/s3/logs/team")
+    cluster.dfs("chown", ":staff", "/s3/logs/team")
+    cluster.dfs("config", "set", "--yes", "lifecycle_day", "1s")
+
+    def expires():
+        admin.put_object(Bucket="logs", Key="team/a/k")
+        until(lambda: keys_of(admin, "logs") == ["team/"], "the object expires, but not its directory")
+
+    set_rules(owner, "logs", {"Expiration": PAST})
+    expires()
+    cluster.dfs("user", "set", OWNER, "--remove-group", "staff")
+
+    def has_failed():
+        admin.put_object(Bucket="logs", Key="team/a/k")
+        return "permission denied" in message_of(cluster, "lifecycle_failed", "logs")
+
+    until(has_failed, "status names the cause")
+    cluster.dfs("chown", "-R", OWNER, "/s3/logs/team")
+    until(lambda: not message_of(cluster, "lifecycle_failed", "logs"), "the check has cleared")
+
+    assert b"lifecycle rules keep running" in cluster.dfs("user", "rm", "--yes", OWNER).stderr
+    until(lambda: OWNER in message_of(cluster, "bucket_without_owner", "logs"), "status names the bucket")
+    expires()
 
 
 @pytest.mark.slow

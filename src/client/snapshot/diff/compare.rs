@@ -62,14 +62,11 @@ pub(crate) fn may_be_copy(one: &FileInfo, other: &FileInfo) -> bool {
         && (!is_special || one.content == other.content)
 }
 
-/// Returns the fields of the policy that an entry sets itself, except the versioning. That cannot be
+/// Returns the storage policy that an entry sets itself. Its versioning cannot be
 /// undone, so no rollback or mirror sets it.
 pub(crate) fn own_policy(info: Option<&EntryInfo>) -> Policy {
     match info {
-        Some(EntryInfo::Dir(dir)) => Policy {
-            versioning: None,
-            ..dir.own_policy()
-        },
+        Some(EntryInfo::Dir(dir)) => dir.own_policy().storage_policy(),
         _ => Policy::default(),
     }
 }

@@ -21,7 +21,7 @@ pub(crate) fn put_marker(dir: &DfsPath, attrs: &AttrChanges) -> Option<Op> {
 /// Returns the operation that makes a directory implicit, and prunes it if it is empty. Any later
 /// change of its attributes makes it plain. `None` for `/`.
 pub(crate) fn delete_marker(dir: &DfsPath) -> Option<Op> {
-    marker_op(dir, ObjectStep::DeleteDirMarker)
+    marker_op(dir, ObjectStep::MakeImplicit)
 }
 
 /// Names the parent as the bucket, so that no missing ancestor is created.

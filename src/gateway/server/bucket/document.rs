@@ -6,9 +6,7 @@
 
 use crate::policy::Action;
 use bytes::Bytes;
-use dfs_client::access::lifecycle::Lifecycle;
-use dfs_client::types::{DfsPath, FileId, Uid, Xattrs};
-use dfs_client::{Code, Error, LifecycleInfo, Result};
+use dfs_client::types::{FileId, Uid, Xattrs};
 
 /// The attribute that says when the lifecycle rules run next. No copy carries it, like the documents.
 pub(crate) const LIFECYCLE_RUN_XATTR: &str = "trusted.dfs.bucket.lifecycle-run";
@@ -103,45 +101,5 @@ impl Binding<'_> {
     /// Returns the value of the attribute.
     pub(super) fn encode(&self, text: &str) -> Bytes {
         format!("{} {} {}/{text}", self.id.0, self.owner.0, self.name).into()
-    }
-}
-
-/// Returns the rules of a bucket, if they were set for its present owner and name.
-pub(crate) fn lifecycle_rules(bucket: &DfsPath, info: &LifecycleInfo) -> Result<Lifecycle> {
-    let stored = info.document.as_deref().and_then(Binding::decode);
-    let Some((binding, text)) = stored.filter(|(binding, _)| binding.id == info.bucket) else {
-        let error = Error::new(Code::NotFound, "the bucket has no lifecycle rules");
-        return Err(error.hint("set them through S3 or in the console"));
-    };
-    if binding.owner != info.owner || bucket.name().is_none_or(|it| it.as_str() != binding.name) {
-        let why = "the lifecycle rules do not apply (the bucket has another owner or name now)";
-        return Err(Error::new(Code::Conflict, why).hint("set them again, or delete them"));
-    }
-    Lifecycle::parse(text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_client::types::WallTime;
-
-    const RULES: &str = r#"{"Rules":[{"Status":"Enabled","Expiration":{"Days":1}}]}"#;
-
-    #[test]
-    fn rules_apply_only_to_the_bucket_that_they_were_set_for() {
-        let applies = |id, owner, path| {
-            let info = LifecycleInfo {
-                bucket: FileId(id),
-                owner: Uid(owner),
-                document: Some(format!("12 7 b/{RULES}").into()),
-                now: WallTime(0),
-                day_ms: 10,
-            };
-            lifecycle_rules(&DfsPath::parse(path).unwrap(), &info).is_ok()
-        };
-        assert!(applies(12, 7, "/s3/b"));
-        assert!(!applies(13, 7, "/s3/b"));
-        assert!(!applies(12, 8, "/s3/b"));
-        assert!(!applies(12, 7, "/s3/saved"));
     }
 }

@@ -15,6 +15,5 @@ mod store;
 pub use config::{BucketConfig, PublicAccessBlock};
 pub use cors::Cors;
 pub use document::Document;
-pub(crate) use document::{LIFECYCLE_RUN_XATTR, lifecycle_rules};
 pub use name::check_name;
 pub use store::{Buckets, DIRECTORY_DEFAULT};

@@ -3,20 +3,18 @@
 use super::history::Candidate;
 use super::report::Outcome;
 use dfs_client::access::TAGS_XATTR;
+use dfs_client::access::has_own_permissions;
 use dfs_client::access::lifecycle::{Due, Lifecycle, Stage, Subject};
-use dfs_client::types::{Attrs, DfsPath, FileVersion, Kind, ReadLevel, VersionId, Xattrs};
+use dfs_client::types::{Attrs, DfsPath, DirOrigin, FileVersion, Kind, VersionId, Xattrs};
+use dfs_client::{AccessReason, OpIds, Reason, Result, VersionStep};
 use dfs_client::{
     Client, Code, Effect, EntryInfo, ExpiryState, LifecycleInfo, MultipartInfo, MultipartRef,
 };
-use dfs_client::{OpIds, Reason, Result, VersionStep};
 
-const LEVEL: ReadLevel = ReadLevel::Linearizable;
-
-/// The rules of a bucket at one time, and the clients that apply them.
+/// The rules of a bucket at one time, and the client that applies them.
 pub(super) struct Actions {
+    /// It has the role `Lifecycle`.
     pub client: Client,
-    /// Lists and aborts the uploads.
-    pub upload_client: Client,
     pub bucket: DfsPath,
     pub rules: Lifecycle,
     pub info: LifecycleInfo,
@@ -39,20 +37,8 @@ impl Actions {
             size: file.size,
             tags: None,
         };
-        let read_xattrs = async {
-            let path = self.path_of(&key)?;
-            let object = self
-                .client
-                .objects()
-                .open(&path, Some(file.version), LEVEL)
-                .await?;
-            let is_same = object.file().etag() == file.etag();
-            Ok(if is_same {
-                object.xattrs().clone()
-            } else {
-                Xattrs::default()
-            })
-        };
+        let id = Some(VersionId::ETag(file.etag()));
+        let read_xattrs = async { self.client.objects().tags(&self.path_of(&key)?, id).await };
         let Some(due) = self
             .due_with_tags(subject, &file.attrs, read_xattrs)
             .await?
@@ -82,7 +68,6 @@ impl Actions {
         if self.is_dry {
             return Ok(outcome);
         }
-        let id = Some(VersionId::ETag(file.etag()));
         let step = VersionStep::Expire {
             state,
             attr_changes: file.attr_changes,
@@ -110,7 +95,7 @@ impl Actions {
             size: 0,
             tags: None,
         };
-        let read_xattrs = self.client.fs().xattrs(&path, LEVEL);
+        let read_xattrs = self.client.objects().tags(&path, None);
         if self
             .due_with_tags(subject, &attrs, read_xattrs)
             .await?
@@ -119,20 +104,46 @@ impl Actions {
             return Ok(Outcome::Kept);
         }
         // Such a key has no version on which the shard could make the delete conditional.
-        let objects = self.client.objects();
-        let now = objects.stat_dir_marker(&self.bucket, &key).await?;
-        if now.is_none_or(|now| (now.id, now.xattrs) != (attrs.id, attrs.xattrs)) {
+        let fs = self.client.fs();
+        let parent = path.parent().ok_or(Reason::IsRoot)?;
+        let stats = futures::try_join!(
+            fs.stat_without_ranges(&path),
+            fs.stat_without_ranges(&parent)
+        );
+        let (dir, parent) = match stats {
+            Ok((EntryInfo::Dir(dir), EntryInfo::Dir(parent))) => (dir, parent),
+            Err(error) if error.code != Code::NotFound => return Err(error),
+            _ => return Ok(Outcome::Kept),
+        };
+        let is_key = match dir.origin() {
+            Some(DirOrigin::Plain) => dir.stats.visible_entries() == 0,
+            origin => origin == Some(DirOrigin::Marker),
+        };
+        // The shard would keep such a directory too, but a dry run does not ask it.
+        let must_stay = !dir.own_settings().is_empty()
+            || has_own_permissions(
+                &dir.attrs,
+                dir.origin().unwrap_or_default(),
+                &(&parent.attrs).into(),
+                parent.attrs.extensions.get(),
+            );
+        if !is_key || must_stay || (dir.attrs.id, dir.attrs.xattrs) != (attrs.id, attrs.xattrs) {
             return Ok(Outcome::Kept);
         }
-        // Later keys below it would be neither versioned nor retained.
-        let dir = self.client.fs().stat_without_ranges(&path).await?;
-        if matches!(dir, EntryInfo::Dir(dir) if dir.own_policy().versioning.is_some()) {
-            return Ok(Outcome::Kept);
+        if self.is_dry {
+            return Ok(Outcome::Expired);
         }
-        if !self.is_dry {
-            objects.delete_dir_marker(&self.bucket, &path).await?;
+        match self
+            .client
+            .objects()
+            .delete_dir_marker(&self.bucket, &path)
+            .await
+        {
+            Err(error) if error.is(Reason::Access(AccessReason::HasOwnSettings)) => {
+                Ok(Outcome::Kept)
+            }
+            result => result.map(|()| Outcome::Expired),
         }
-        Ok(Outcome::Expired)
     }
 
     pub fn is_upload_due(&self, upload: &MultipartInfo) -> bool {
@@ -150,7 +161,7 @@ impl Actions {
 
     pub async fn abort(&self, MultipartInfo { path, id, .. }: MultipartInfo) -> Result<Outcome> {
         match self
-            .upload_client
+            .client
             .objects()
             .abort_multipart(&MultipartRef { path, id })
             .await

@@ -1,78 +1,108 @@
-//! Pure: the record by which gateways share the runs of a bucket, in the attribute [`XATTR`]:
-//!
-//! ```text
-//! TIME_MS HOLDER POSITION
-//! ```
-//!
-//! It only saves work. Two runs at once are safe, because their deletes are conditional.
+//! The steps of the [`LifecycleRecord`], by which gateways share the runs of a bucket.
 
-use bytes::Bytes;
-use dfs_client::types::{WallTime, Xattrs};
+use dfs_client::types::{DfsPath, WallTime};
+use dfs_client::{AdminStep, Client, Effect, Error, LifecycleRecord, Op, OpIds, Result};
 use std::time::Duration;
 
-pub(super) use crate::bucket::LIFECYCLE_RUN_XATTR as XATTR;
+/// Characters that a record stores of an error's path, and of its message.
+const FAILURE_CHARS_MAX: usize = 200;
 
-/// The state of a bucket's schedule.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Claim {
-    /// When the record was written.
-    pub at: WallTime,
-    /// A random number that names the unfinished run; 0: there is none.
-    pub holder: u64,
-    /// All keys before it are done.
-    pub position: Vec<u8>,
+/// Returns whether a gateway may start or take over a run. A time far ahead is that of a clock that was
+/// wrong.
+pub(super) fn is_free(
+    record: &LifecycleRecord,
+    now: WallTime,
+    interval: Duration,
+    lease: Duration,
+) -> bool {
+    let age = Duration::from_millis(now.0.abs_diff(record.at.0));
+    age >= if record.holder == 0 { interval } else { lease }
 }
 
-impl Claim {
-    /// Returns the record of a bucket that waits for its next run.
-    pub fn idle(at: WallTime) -> Claim {
-        Claim {
+/// Returns the record after a run has got to `position`, with this first error; `None`: it is complete.
+pub(super) fn advanced(
+    old: &LifecycleRecord,
+    at: WallTime,
+    holder: u64,
+    position: Option<&[u8]>,
+    error: Option<&Error>,
+) -> LifecycleRecord {
+    let is_failing = old.is_failing || error.is_some();
+    let failure = error.map(describe).or_else(|| old.failure.clone());
+    match position {
+        Some(position) => LifecycleRecord {
             at,
-            holder: 0,
-            position: Vec::new(),
-        }
+            holder,
+            position: position.to_vec(),
+            failure,
+            is_failing,
+        },
+        None => LifecycleRecord {
+            at,
+            failure: failure.filter(|_| is_failing),
+            ..LifecycleRecord::default()
+        },
     }
+}
 
-    pub fn find(xattrs: &Xattrs) -> Option<Claim> {
-        let mut fields = xattrs.0.get(XATTR)?.splitn(3, |byte| *byte == b' ');
-        Some(Claim {
-            at: WallTime(str::from_utf8(fields.next()?).ok()?.parse().ok()?),
-            holder: str::from_utf8(fields.next()?).ok()?.parse().ok()?,
-            position: fields.next()?.to_vec(),
-        })
-    }
+/// Replaces the record of a bucket. Returns false if another run or new rules have replaced `old`.
+pub(super) async fn save(
+    admin: &Client,
+    bucket: &DfsPath,
+    old: Option<LifecycleRecord>,
+    new: LifecycleRecord,
+) -> Result<bool> {
+    let op = Op::Administer {
+        path: bucket.clone(),
+        step: Box::new(AdminStep::RecordRun { old, new }),
+    };
+    let report = admin.fs().change(op, &OpIds::Automatic).await?;
+    Ok(report.done.effect != Effect::Unchanged)
+}
 
-    pub fn encode(&self) -> Bytes {
-        [
-            format!("{} {} ", self.at.0, self.holder).as_bytes(),
-            &self.position,
-        ]
-        .concat()
-        .into()
-    }
-
-    /// Returns whether a gateway may start or take over a run. A time far ahead is that of a clock
-    /// that was wrong.
-    pub fn is_free(&self, now: WallTime, interval: Duration, lease: Duration) -> bool {
-        let age = Duration::from_millis(now.0.abs_diff(self.at.0));
-        age >= if self.holder == 0 { interval } else { lease }
-    }
+/// Returns an error as a record stores it. Any writer chooses its path, and terminals show it.
+pub(super) fn describe(error: &Error) -> String {
+    let parts = error.path.as_deref().into_iter().chain([&*error.message]);
+    let shorten = |text: &str| {
+        String::from_iter(
+            text.chars()
+                .filter(|it| !it.is_control())
+                .take(FAILURE_CHARS_MAX),
+        )
+    };
+    Vec::from_iter(parts.map(shorten)).join(": ")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn after(
+        old: &LifecycleRecord,
+        position: Option<&[u8]>,
+        error: Option<&Error>,
+    ) -> LifecycleRecord {
+        advanced(old, WallTime(100), 7, position, error)
+    }
+
     #[test]
-    fn a_claim_keeps_its_bytes_and_ends_sooner_than_a_wait() {
-        let value = Bytes::from_static(b"100 7 a b\0");
-        let claim = Claim::find(&Xattrs([(XATTR.to_owned(), value.clone())].into())).unwrap();
-        assert_eq!((claim.holder, claim.encode()), (7, value));
+    fn a_claim_ends_sooner_than_a_wait() {
         let [interval, lease] = [60, 5].map(Duration::from_millis);
-        let free = |claim: &Claim| {
-            [0, 104, 105, 160].map(|now| claim.is_free(WallTime(now), interval, lease))
+        let free = |position| {
+            let record = after(&LifecycleRecord::default(), position, None);
+            [0, 104, 105, 160].map(|now| is_free(&record, WallTime(now), interval, lease))
         };
-        assert_eq!(free(&claim), [true, false, true, true]);
-        assert_eq!(free(&Claim::idle(claim.at)), [true, false, false, true]);
+        assert_eq!(free(Some(b"a")), [true, false, true, true]);
+        assert_eq!(free(None), [true, false, false, true]);
+    }
+
+    #[test]
+    fn only_a_complete_run_without_errors_clears_a_failure() {
+        let error = Error::failed("why").at("/b/k");
+        let interrupted = after(&LifecycleRecord::default(), Some(b"k"), Some(&error));
+        let taken_over = after(&interrupted, None, None);
+        let next = after(&taken_over, Some(b""), None);
+        assert_eq!(next.failure.as_deref(), Some("/b/k: why"));
+        assert_eq!(after(&next, None, None).failure, None);
     }
 }

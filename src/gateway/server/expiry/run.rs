@@ -1,24 +1,30 @@
 //! One pass of a bucket's rules over its keys and uploads, in steps of bounded memory.
 
 use super::action::Actions;
+use super::claim;
 use super::history::History;
 use super::report::{Observer, Outcome, Report};
-use crate::bucket::lifecycle_rules;
+use dfs_client::AccessReason;
 use dfs_client::access::lifecycle::{Lifecycle, Stage};
 use dfs_client::types::{DfsPath, FileVersion};
 use dfs_client::{Client, Code, Error, Reason, Result, ScanEntry, ScanPage, ScanRequest};
+use dfs_client::{LifecycleInfo, LifecycleRecord, RequestContext, RequestedRole};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryFutureExt, stream};
 
-/// The versions of one step, and so the most that are deleted after a change of the rules.
+/// The versions of one step, and so the most that are deleted after the rules were replaced.
 const PAGE_ITEMS: u32 = 500;
 /// The uploads of one step. Each step lists all uploads, because they have no order.
 const UPLOADS_MAX: usize = 2_000;
 /// Deletes in flight. They share requests.
 const CONCURRENCY: usize = 64;
+/// Shards deny every request of a run once its rules are deleted or suspended.
+const NO_RULES: Reason = Reason::Access(AccessReason::NoLifecycleRules);
 
 /// A pass over one bucket. It takes the rules and the time from the cluster, and never reads a clock.
 pub struct Run {
+    /// Reads the rules as the user who has started the run.
+    starter: Client,
     actions: Actions,
     /// The prefixes that are not done, last first.
     scans: Vec<PrefixScan>,
@@ -36,15 +42,25 @@ struct PrefixScan {
 }
 
 impl Run {
-    /// Reads the rules. The run has the permissions of `client`, so only an administrator's aborts
-    /// the uploads of other users. A dry run only counts.
+    /// Reads the rules. The run may delete what both their author and the user of `client` may.
+    /// A dry run only counts.
     ///
     /// # Errors
     /// `not_found` without rules; `denied` unless the user owns the bucket or is an administrator;
     /// `conflict` if a clock may be wrong, or the bucket has another owner or name than the rules.
     pub async fn start(client: &Client, bucket: &DfsPath, is_dry: bool) -> Result<Run> {
         let info = client.objects().lifecycle(bucket).await?;
-        let rules = lifecycle_rules(bucket, &info).map_err(|error| error.at(bucket))?;
+        Run::of(client, bucket, info, is_dry).await
+    }
+
+    /// Like [`Run::start`], with rules that were just read.
+    pub(super) async fn of(
+        client: &Client,
+        bucket: &DfsPath,
+        info: LifecycleInfo,
+        is_dry: bool,
+    ) -> Result<Run> {
+        let rules = Lifecycle::parse(&info.rules).map_err(|error| error.at(bucket))?;
         let is_versioned = client.versioning().state(bucket).await?.is_some();
         let scans = rules.prefixes().into_iter().rev().map(|prefix| PrefixScan {
             request: ScanRequest {
@@ -55,14 +71,17 @@ impl Run {
             before: None,
         });
         Ok(Run {
+            starter: client.clone(),
             scans: scans.collect(),
             history: History::default(),
             has_uploads: rules.aborts_uploads(),
             report: Report::default(),
             observer: Observer::default(),
             actions: Actions {
-                client: client.clone(),
-                upload_client: client.clone(),
+                client: client.with_context(RequestContext {
+                    role: RequestedRole::Lifecycle,
+                    facts: None,
+                }),
                 bucket: bucket.clone(),
                 rules,
                 info,
@@ -78,16 +97,25 @@ impl Run {
     /// `conflict` if the rules have changed or a clock may be wrong; `unavailable`. The run ends then.
     pub fn step(&mut self) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            if self.has_uploads {
-                self.abort_uploads().await?;
-            } else if let Some(mut scan) = self.scans.pop() {
-                let (page, before) = self.read_page(&scan).await?;
-                let has_more = scan.advance(&page, before);
-                self.scans.extend(has_more.then_some(scan));
-                self.expire_page(page, before.is_some()).await?;
+            let result = self.take_step().await;
+            if result.as_ref().is_err_and(|error| error.is(NO_RULES)) {
+                // This names the cause.
+                self.refresh().await?;
             }
-            Ok(self.has_uploads || !self.scans.is_empty())
+            result.map(|()| self.has_uploads || !self.scans.is_empty())
         })
+    }
+
+    async fn take_step(&mut self) -> Result<()> {
+        if self.has_uploads {
+            self.abort_uploads().await?;
+        } else if let Some(mut scan) = self.scans.pop() {
+            let (page, before) = self.read_page(&scan).await?;
+            let has_more = scan.advance(&page, before);
+            self.scans.extend(has_more.then_some(scan));
+            self.expire_page(page, before.is_some()).await?;
+        }
+        Ok(())
     }
 
     /// Returns what the steps so far have done.
@@ -100,9 +128,27 @@ impl Run {
         self.observer = Observer(Some(print));
     }
 
-    /// Lists and aborts uploads with another client.
-    pub(super) fn set_upload_client(&mut self, client: &Client) {
-        self.actions.upload_client = client.clone();
+    /// Call this after the last step. If an administrator's run had no error, it clears the failure that
+    /// `dfs status` shows for the bucket.
+    ///
+    /// # Errors
+    /// `unavailable`.
+    pub async fn clear_failure(&self) -> Result<()> {
+        let Actions {
+            bucket,
+            info,
+            is_dry,
+            ..
+        } = &self.actions;
+        let is_proof = !is_dry && self.report.failed == 0 && self.starter.who_am_i().admin;
+        if is_proof && info.record.as_ref().is_some_and(|it| it.failure.is_some()) {
+            let idle = LifecycleRecord {
+                at: info.now,
+                ..LifecycleRecord::default()
+            };
+            claim::save(&self.starter, bucket, info.record.clone(), idle).await?;
+        }
+        Ok(())
     }
 
     /// Returns the position before which all keys are done.
@@ -120,21 +166,17 @@ impl Run {
 
     /// Checks, between a listing and its deletes, that the bucket and its rules are still the same.
     async fn refresh(&mut self) -> Result<()> {
-        let Actions {
-            client,
-            bucket,
-            info,
-            ..
-        } = &mut self.actions;
-        let new = client.objects().lifecycle(bucket).await?;
-        if (new.bucket, new.owner, &new.document) != (info.bucket, info.owner, &info.document) {
-            let error = Error::new(
-                Code::Conflict,
-                "the lifecycle rules have changed during the run",
-            );
-            return Err(error.at(bucket).hint("run them again"));
+        let Actions { bucket, info, .. } = &mut self.actions;
+        match self.starter.objects().lifecycle(bucket).await {
+            Ok(new) if (new.bucket, &new.rules) == (info.bucket, &info.rules) => *info = new,
+            Err(error) if error.code != Code::NotFound => return Err(error),
+            _ => {
+                let why = "the lifecycle rules have changed during the run";
+                return Err(Error::new(Code::Conflict, why)
+                    .at(bucket)
+                    .hint("run them again"));
+            }
         }
-        *info = new;
         Ok(())
     }
 
@@ -148,6 +190,7 @@ impl Run {
                 .scan_step(request.clone(), scan.needs_history, scan.before)
                 .await
             {
+                Err(error) if error.is(NO_RULES) => return Err(error),
                 Err(error) if dfs_client::lacks_permission(&error) => error,
                 result => return result,
             };
@@ -234,7 +277,7 @@ impl Run {
             }
         };
         actions
-            .upload_client
+            .client
             .objects()
             .visit_multipart_uploads(&actions.bucket, visit)
             .await?;
@@ -269,7 +312,9 @@ async fn complete(work: Vec<BoxFuture<'_, Result<Outcome>>>, report: &mut Report
     let mut outcomes = stream::iter(work).buffer_unordered(CONCURRENCY).boxed();
     while let Some(outcome) = outcomes.next().await {
         match outcome {
-            Err(error) if error.code == Code::Unavailable => return Err(error),
+            Err(error) if error.code == Code::Unavailable || error.is(NO_RULES) => {
+                return Err(error);
+            }
             outcome => report.add(outcome),
         }
     }

@@ -1,14 +1,13 @@
 //! Runs the rules of all buckets about hourly. Every gateway looks for buckets that are due, and the
 //! schedule is stored in the buckets, so it depends neither on one node nor on its uptime.
 
-use super::claim::{self, Claim};
+use super::claim;
 use super::report::Report;
 use super::run::Run;
 use crate::gateway::Gateway;
-use dfs_client::types::{Attrs, DfsPath, Kind, Precondition};
+use dfs_client::types::{DfsPath, Kind};
 use dfs_client::worker::{Errors, Runner, Worker};
-use dfs_client::{AttrChanges, Code, EntryInfo, LifecycleInfo, ListOptions, Op, OpIds};
-use dfs_client::{Reason, Result, ScanThrottle, Setting, XattrChange};
+use dfs_client::{Code, LifecycleRecord, ListOptions, Result, ScanThrottle, Setting};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use std::sync::Arc;
@@ -137,43 +136,35 @@ impl Scheduler {
 
     async fn run_if_due(&self, bucket: &DfsPath, errors: &Errors) -> Result<()> {
         let node = self.gateway.node_client();
-        let xattrs = node.fs().xattrs_with_documents(bucket).await?;
-        let now = self.gateway.env().clock.wall();
-        let found = Claim::find(&xattrs);
-        let is_free = found
-            .as_ref()
-            .is_none_or(|it| it.is_free(now, self.interval(), self.lease()));
-        if !is_free || !xattrs.0.contains_key(LifecycleInfo::XATTR) {
+        let info = node.objects().lifecycle(bucket).await?;
+        let at = self.gateway.env().clock.wall();
+        // New rules wait for one interval, which leaves time for a dry run.
+        let Some(found) = info.record.clone() else {
+            let idle = LifecycleRecord {
+                at,
+                ..LifecycleRecord::default()
+            };
+            return claim::save(node, bucket, None, idle).await.map(drop);
+        };
+        if !claim::is_free(&found, at, self.interval(), self.lease()) {
             return Ok(());
         }
-        let EntryInfo::Dir(dir) = node.fs().stat_without_ranges(bucket).await? else {
-            return Ok(());
-        };
-        // New rules wait for one interval, which leaves time for a dry run.
-        let Some(found) = found else {
-            return self.save(bucket, &dir.attrs, &Claim::idle(now)).await;
-        };
-        let owner = self
-            .gateway
-            .grant(None, bucket, dir.attrs.uid)
-            .ok_or(Reason::NotOwner)?;
-        let mut run = Run::start(&owner.client, bucket, false).await?;
-        run.set_upload_client(node);
+        let mut run = Run::of(node, bucket, info, false).await?;
         run.skip_to(&found.position);
-        let result = self.take_turn(bucket, &dir.attrs, found, &mut run).await;
+        let result = self.take_turn(bucket, found, &mut run).await;
         self.record(bucket, run.report(), errors);
         result
     }
 
-    /// Takes steps for as long as the bucket has the record `claim`, or one that this call has saved.
+    /// Takes steps for as long as the bucket has this record, or one that this call has saved.
     async fn take_turn(
         &self,
         bucket: &DfsPath,
-        attrs: &Attrs,
-        mut claim: Claim,
+        mut record: LifecycleRecord,
         run: &mut Run,
     ) -> Result<()> {
         let env = self.gateway.env();
+        let node = self.gateway.node_client();
         let gateway = self.gateway.clone();
         let throttle = ScanThrottle::new(env.clock.clone(), move || {
             gateway.node().setting(Setting::ScanPause)
@@ -181,53 +172,31 @@ impl Scheduler {
         let holder = env.rng.u64().max(1);
         let started = env.clock.now();
         let mut next_save = started;
-        let mut has_more = true;
-        let fs = self.gateway.node_client().fs();
-        while Claim::find(&fs.xattrs_with_documents(bucket).await?).as_ref() == Some(&claim) {
+        let mut has_more = Ok(true);
+        loop {
             let began = env.clock.now();
-            if !has_more {
-                return self
-                    .save(bucket, attrs, &Claim::idle(env.clock.wall()))
-                    .await;
-            }
-            if began >= next_save {
-                claim = Claim {
-                    at: env.clock.wall(),
-                    holder,
-                    position: run.position().to_vec(),
+            let ends = has_more != Ok(true) || began >= started + TURN_MAX;
+            if ends || began >= next_save {
+                let position = match &has_more {
+                    Ok(has_more) => has_more.then(|| run.position()),
+                    // The step may have passed keys that it has not deleted.
+                    Err(_) => Some(&record.position[..]),
                 };
-                self.save(bucket, attrs, &claim).await?;
-                if began >= started + TURN_MAX {
-                    break;
+                let error = run.report().errors.first();
+                let mut new = claim::advanced(&record, env.clock.wall(), holder, position, error);
+                if let Err(error) = &has_more {
+                    // The run that takes over repeats the step, and can clear this.
+                    new.failure = Some(claim::describe(error));
                 }
+                if !claim::save(node, bucket, Some(record), new.clone()).await? || ends {
+                    return has_more.map(drop);
+                }
+                record = new;
                 next_save = began + self.lease() / SAVES_PER_LEASE;
             }
-            has_more = run.step().await?;
+            has_more = run.step().await;
             throttle.pause(began).await;
         }
-        Ok(())
-    }
-
-    async fn save(&self, bucket: &DfsPath, attrs: &Attrs, claim: &Claim) -> Result<()> {
-        let change = XattrChange::Set {
-            name: claim::XATTR.to_owned(),
-            value: claim.encode(),
-        };
-        let op = Op::SetAttrs {
-            path: bucket.clone(),
-            precondition: Precondition::Is(attrs.id),
-            attrs: AttrChanges {
-                xattrs: Some(Box::new(change)),
-                ..AttrChanges::default()
-            },
-            posix: None,
-        };
-        self.gateway
-            .node_client()
-            .fs()
-            .change(op, &OpIds::Automatic)
-            .await
-            .map(drop)
     }
 
     fn record(&self, bucket: &DfsPath, report: &Report, errors: &Errors) {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason};
 use dfs_core::types::{DfsPath, Policy, QuotaChange, VersionId};
 use dfs_identity::{JoinToken, access_key_id};
+use dfs_proto::AdminStep;
 use dfs_proto::ca::CaRequest;
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
@@ -193,7 +194,7 @@ fn action(request: &ClientRequest) -> Action {
         R::Find(_) => named("find"),
         R::Watch(_) => named("watch"),
         R::Multipart(_) => named("upload"),
-        R::Xattrs { .. } => named("xattr get"),
+        R::Xattrs { .. } | R::Tags { .. } => named("xattr get"),
         R::Policy { .. } => named("policy get"),
         R::Versions { .. } | R::StatVersion { .. } => named("versions"),
         R::Lifecycle { .. } => named("lifecycle run"),
@@ -243,6 +244,7 @@ fn change(op: &Op) -> Action {
             ObjectStep::Reserve { .. } => named("upload"),
             ObjectStep::Put(_) => named("write"),
             ObjectStep::PutDirMarker { .. } => named("mkdir"),
+            ObjectStep::MakeImplicit => named("remove"),
             ObjectStep::Version(id, ref step) => versioning::of_step(id, step),
             ObjectStep::Delete {
                 version: Some(etag),
@@ -260,6 +262,13 @@ fn change(op: &Op) -> Action {
         Op::SetDocument { kind, text, .. } => {
             Action::act(kind.write_action(text.is_none()).name(), json!(null))
         }
+        Op::Administer { step, .. } => match &**step {
+            AdminStep::SetCeilings { set, reset } => {
+                Action::act("ceiling set", json!({"ceilings": set, "reset": reset}))
+            }
+            AdminStep::NarrowAuthor(user) => Action::act("author narrow", json!({"uid": user.uid})),
+            AdminStep::RecordRun { .. } => named("lifecycle run"),
+        },
         Op::Link { .. } => named("link"),
         Op::Undelete { .. } => named("undelete"),
         Op::Lease(op) => match **op {

@@ -176,6 +176,7 @@ impl Cutter<'_> {
                     | ObjectStep::Delete { .. }
                     | ObjectStep::PutDirMarker { .. }
                     | ObjectStep::DeleteDirMarker
+                    | ObjectStep::MakeImplicit
                     | ObjectStep::DeleteBucket
                     | ObjectStep::Version(..) => return Ok(()),
                 };
@@ -226,6 +227,7 @@ impl Cutter<'_> {
             | Op::SetPolicy { .. }
             | Op::SetDocument { .. }
             | Op::SetQuota { .. }
+            | Op::Administer { .. }
             | Op::Link { .. }
             | Op::Undelete { .. }
             | Op::Check { .. }

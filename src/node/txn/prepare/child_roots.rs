@@ -119,7 +119,7 @@ impl Coordinator {
         known: &Denials,
         mut unlinked: Vec<Reattachment>,
     ) -> Result<(), Obstacle> {
-        unlinked.retain(Reattachment::unlinks_root);
+        unlinked.retain(Reattachment::loses_path);
         if unlinked.is_empty() {
             return Ok(());
         }

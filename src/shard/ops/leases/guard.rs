@@ -136,6 +136,8 @@ fn check(
         | Op::SetPolicy { path, .. }
         | Op::SetDocument { path, .. }
         | Op::SetQuota { path, .. } => check_attrs(batch, caller, path),
+        // A user's lock must not hold off a ceiling, or the loss of a group.
+        Op::Administer { .. } => Ok(()),
         Op::Object(op) => match op.step {
             ObjectStep::Reserve { .. } | ObjectStep::Put(_) => {
                 check_object(batch, caller, &op.path)
@@ -155,7 +157,9 @@ fn check(
                 }
                 checked => checked,
             },
-            ObjectStep::DeleteDirMarker => check_attrs(batch, caller, &op.path),
+            ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit => {
+                check_attrs(batch, caller, &op.path)
+            }
             ObjectStep::DeleteBucket => check_tree(batch, caller, &op.path),
         },
         Op::Multipart(op) => match op.step {

@@ -53,7 +53,9 @@ pub(crate) fn apply(
             precondition,
             xattrs,
         } => markers::put(batch, caller, op, *precondition, xattrs),
-        ObjectStep::DeleteDirMarker => markers::delete(batch, caller, op),
+        ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit => {
+            markers::delete(batch, caller, op)
+        }
         ObjectStep::DeleteBucket => delete_bucket(batch, caller, &op.path),
     }
 }

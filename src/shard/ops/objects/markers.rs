@@ -10,12 +10,13 @@ use crate::state::attrs::{BUCKET_SETTINGS, apply, authorize, is_hidden_xattr};
 use crate::state::caller::Caller;
 use crate::state::content::blobs;
 use crate::state::resolve::{self, EntryLocation};
+use crate::state::settings;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{permission, tags};
 use dfs_access::{Action, Details, Subject};
-use dfs_core::error::{Invalid, Reason};
+use dfs_core::error::{AccessReason, Invalid, Reason};
 use dfs_core::types::{DirOrigin, Inode, Kind, Precondition, S3Checksum, Xattrs};
-use dfs_proto::{AttrChanges, Effect, ObjectOp, OpOutput, XattrChange};
+use dfs_proto::{AttrChanges, Effect, ObjectOp, ObjectStep, OpOutput, XattrChange};
 
 /// The attribute that holds the content type of a key.
 const TYPE_XATTR: &str = "user.mime_type";
@@ -47,7 +48,14 @@ pub(super) fn put(
                     check(wanted, false)?;
                     let dir = paths::create_dir(batch, caller, &location, DirOrigin::Marker, rule)?;
                     if !metadata.0.is_empty() {
-                        set_key(batch, caller, Some(location), dir.inode(), Some(metadata))?;
+                        set_key(
+                            batch,
+                            caller,
+                            Some(location),
+                            dir.inode(),
+                            DirOrigin::Marker,
+                            Some(metadata),
+                        )?;
                     }
                     return Ok(dir.output(Effect::Changed));
                 }
@@ -67,11 +75,18 @@ pub(super) fn put(
     let is_empty = dir.stats.visible_entries() == 0 && dir.stats.junctions == 0;
     let exists = dir.origin == DirOrigin::Marker || dir.origin == DirOrigin::Plain && is_empty;
     check(wanted, exists)?;
-    set_key(batch, caller, location, inode, Some(metadata))
+    set_key(
+        batch,
+        caller,
+        location,
+        inode,
+        DirOrigin::Marker,
+        Some(metadata),
+    )
 }
 
-/// Applies `ObjectStep::DeleteDirMarker`. An implicit directory may be pruned, so the caller must be
-/// allowed to remove it.
+/// Applies `ObjectStep::DeleteDirMarker` and `MakeImplicit`. An implicit directory may be pruned, so the
+/// caller must be allowed to remove it.
 pub(super) fn delete(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -118,7 +133,8 @@ pub(super) fn delete(
         inode,
         details,
     )?;
-    let output = set_key(batch, caller, location, inode, None)?;
+    let origin = origin_without_key(batch, caller, op, location.as_ref(), inode)?;
+    let output = set_key(batch, caller, location, inode, origin, None)?;
     prune::prune_upward(batch, caller.wall, inode)?;
     Ok(output)
 }
@@ -134,6 +150,32 @@ fn require(
     let id = batch.dir(inode)?.attrs.id;
     let dir = Entry::Dir { inode, id };
     permission::authorize(batch, caller, action, location, &dir, details)
+}
+
+/// Returns the origin of a directory whose key is deleted. One with settings or permissions of its own
+/// becomes plain. If it is empty, S3 would still show its key, so the delete is rejected.
+fn origin_without_key(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &ObjectOp,
+    location: Option<&EntryLocation>,
+    inode: Inode,
+) -> StepResult<DirOrigin> {
+    let is_copy = op.step == ObjectStep::MakeImplicit;
+    let has_own_permissions = settings::has_own_permissions(batch, inode)?;
+    if is_copy && has_own_permissions {
+        let action = Action::SetPermissions;
+        require(batch, caller, action, location, inode, Details::default())?;
+    }
+    let must_stay = settings::has_own_settings(batch, inode)? || has_own_permissions && !is_copy;
+    if !must_stay {
+        return Ok(DirOrigin::Implicit);
+    }
+    let stats = batch.dir(inode)?.stats;
+    if caller.checked && !is_copy && stats.visible_entries() == 0 && stats.junctions == 0 {
+        return reject(AccessReason::HasOwnSettings);
+    }
+    Ok(DirOrigin::Plain)
 }
 
 /// Returns the shard's root if the key names it.
@@ -164,25 +206,19 @@ fn check(wanted: Precondition, exists: bool) -> StepResult<()> {
     }
 }
 
-/// Makes a directory a key with this metadata, or an implicit directory if there is `None`.
+/// Sets the origin of a directory and the metadata of its key; `None`: the key is deleted.
 fn set_key(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: Option<EntryLocation>,
     inode: Inode,
+    origin: DirOrigin,
     metadata: Option<&Xattrs>,
 ) -> StepResult<OpOutput> {
     let mut record = DirRecord {
-        origin: metadata.map_or(DirOrigin::Implicit, |_| DirOrigin::Marker),
+        origin,
         ..batch.dir(inode)?.clone()
     };
-    // Otherwise it would be pruned with its last key, and later keys would not be versioned.
-    if metadata.is_none()
-        && record.settings.policy.versioning.is_some()
-        && record.stats.entries + record.version_stats().markers > 0
-    {
-        record.origin = DirOrigin::Plain;
-    }
     replace_metadata(batch, caller, location.as_ref(), &mut record, metadata)?;
     let id = record.attrs.id;
     let is_changed = attrs::change_dir(batch, caller, location, inode, record)?;

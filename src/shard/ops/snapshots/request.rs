@@ -8,14 +8,15 @@ use crate::ops::snapshots::create::{self, FrozenShards};
 use crate::ops::snapshots::schedules;
 use crate::schema::command::Request;
 use crate::schema::records::Entry;
-use crate::schema::reject::{StepResult, reject};
+use crate::schema::reject::{OpError, StepResult, reject};
 use crate::schema::snapshot_home::{DirSnapshot, RecordedCopy};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_attached;
-use crate::state::resolve;
 use crate::state::snapshots::home;
 use crate::state::write_batch::WriteBatch;
-use dfs_core::error::{Code, Invalid, Reason, Result};
+use crate::state::{permission, resolve};
+use dfs_access::{Action, Details};
+use dfs_core::error::{AccessReason, Code, Invalid, Reason, Result};
 use dfs_core::limits::{
     SCHEDULE_EVERY_MS_MAX, SCHEDULE_EVERY_MS_MIN, SCHEDULE_KEEP_MAX, TEMPORARY_SNAPSHOT_TTL_MS,
 };
@@ -68,15 +69,29 @@ pub(crate) fn authorize(
 ) -> StepResult<Entry> {
     ensure_attached(batch)?;
     validate(&op.step)?;
-    let (_, found) = find_subject(batch, caller, &op.path, Precondition::Any)?;
-    let Entry::Dir { inode, .. } = found.entry else {
-        let kind = found.entry.kind();
-        return reject(Reason::NotDir { kind });
-    };
-    if !caller.user.owns(&batch.dir(inode)?.attrs) {
-        return reject(Reason::OnlyOwnerSnapshots);
+    let (location, found) = find_subject(batch, caller, &op.path, Precondition::Any)?;
+    let dir = found.entry;
+    if dir.file().is_some() {
+        return reject(Reason::NotDir { kind: dir.kind() });
     }
-    Ok(found.entry)
+    let is_removal = matches!(
+        op.step,
+        SnapshotStep::Remove { .. } | SnapshotStep::RemoveSchedule { .. }
+    );
+    let ceiling = Reason::Access(AccessReason::SnapshotsForbidden);
+    let verdict = permission::authorize(
+        batch,
+        &caller.checked(),
+        Action::Snapshot,
+        location.as_ref(),
+        &dir,
+        Details::default(),
+    );
+    match verdict {
+        // A ceiling is the last rule, so all others allow the removal.
+        Err(OpError::Rejected(why)) if is_removal && why.reason == ceiling => Ok(dir),
+        verdict => verdict.map(|()| dir),
+    }
 }
 
 fn validate(step: &SnapshotStep) -> StepResult<()> {

@@ -10,10 +10,10 @@ use crate::schema::snapshot_home::{HomeRecord, Schedule, ScheduledRun};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_attached;
 use crate::state::snapshots::home;
-use crate::state::transactions;
 use crate::state::write_batch::WriteBatch;
+use crate::state::{resolve, transactions};
 use dfs_access::User;
-use dfs_core::error::Reason;
+use dfs_core::error::{AccessReason, Reason};
 use dfs_core::limits::SCHEDULES_MAX;
 use dfs_core::types::{Extensions, SnapshotOrigin, Timestamp, WallTime};
 use dfs_proto::ScheduleInfo;
@@ -100,6 +100,9 @@ pub(crate) fn run(
     let every_ms = run.every_ms;
     let mut record = home::record(batch)?;
     let schedule = due_schedule(&mut record, every_ms, run.due)?;
+    if !schedule.by_admin && resolve::root_dir(batch)?.policy.ceilings.forbids_snapshots {
+        return reject(AccessReason::SnapshotsForbidden);
+    }
     let author = Principal::from(User {
         uid: schedule.info.author,
         admin: schedule.by_admin,

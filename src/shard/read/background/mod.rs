@@ -1,10 +1,12 @@
 //! Pure: the scans of a node's background work.
 //!
+//! - `buckets`: the directories with documents.
 //! - `due`, `changes`: find work for maintenance tasks.
 //! - `references`: the chunks that the shard refers to.
 //! - `space`: what holds the content of the shard.
 //! - `split_point`: chooses where to split a large shard.
 
+pub(super) mod buckets;
 pub(super) mod changes;
 pub(super) mod due;
 pub(super) mod references;

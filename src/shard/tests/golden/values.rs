@@ -32,6 +32,7 @@ pub const PAGE: PageRef = PageRef {
 };
 pub const POLICY: Policy = Policy {
     versioning: None,
+    ceilings: dfs_core::types::Ceilings::NONE,
     keep_versions: Some(1),
     keep_for_ms: Some(2),
     versions_max: Some(3),

@@ -94,6 +94,8 @@ fn versioning_record_encoding_is_stable() {
     });
     fields.set(&LegalHold);
     fields.set(&VersionStats {
+        admin_dirs: 3,
+        buckets: 4,
         markers: 5,
         locked: 6,
     });

@@ -11,7 +11,7 @@ use crate::schema::command::{ApplyOutput, Command, MaintenanceTask};
 use crate::schema::keys;
 use crate::schema::quotas::{QuotaTask, QuotaUpdate};
 use crate::state::write_batch::WriteBatch;
-use crate::testing::{TestShard, admin, ann, mkdir_all, set_quota, write};
+use crate::testing::{TestShard, ann, mkdir_all, set_quota, write};
 use crate::{apply, read};
 use dfs_core::types::{
     Content, DfsPath, ETag, Extent, FileId, Policy, Precondition, QuotaId, Replacement, UploadId,
@@ -74,9 +74,9 @@ impl Run {
             }
             Step::SetQuota(Some(at), quota) => {
                 self.request(vec![mkdir_all(at.as_str())], false);
-                self.shard.user = admin();
+                // Only an administrator removes or renames a directory with a quota.
+                self.shard.user.user.admin = true;
                 self.request(vec![set_quota(at.as_str(), quota)], false);
-                self.shard.user = ann();
             }
             Step::SetQuota(None, limits) => {
                 self.model.root.dir().unwrap().quota = limits;

@@ -192,6 +192,7 @@ impl Model {
             Op::Stage { .. } | Op::Abort(_) => Ok(()),
             Op::Skip
             | Op::SetDocument { .. }
+            | Op::Administer { .. }
             | Op::Object(_)
             | Op::Snapshot(_)
             | Op::Multipart(_)

@@ -2,10 +2,12 @@
 //!
 //! - `changes`: puts, deletes, markers, renames and buckets, with their permissions and locks.
 //! - `pruning`: when an implicit directory is dropped.
+//! - `settings`: what keeps the settings of a directory, and what ceilings reject.
 //! - `versions`: erasing versions, against a list.
 
 mod changes;
 mod pruning;
+mod settings;
 mod versions;
 
 use crate::read::{self, LookupResult};

@@ -187,7 +187,7 @@ impl ShardSet {
                 .err()
                 .and_then(|why| Blocker::of(why.reason));
             prepared.not_empty.extend(found.map(|it| (shard, it)));
-            for reattachment in frozen?.into_iter().filter(Reattachment::unlinks_root) {
+            for reattachment in frozen?.into_iter().filter(Reattachment::loses_path) {
                 let is_purge = (ops.iter()).any(|op| matches!(op, Op::Remove { purge: true, .. }));
                 let shard = reattachment.shard;
                 let user = self.client.user.clone();

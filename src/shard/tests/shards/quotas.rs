@@ -11,7 +11,7 @@ use crate::testing::{
 };
 use crate::tests::content_support::stage;
 use crate::tests::shards::shard_set::{FIRST, ShardSet};
-use dfs_core::error::Reason;
+use dfs_core::error::{AccessReason, Reason};
 use dfs_core::limits::FILE_BYTES_MAX;
 use dfs_core::types::Replacement::{Exchange, Never};
 use dfs_core::types::{GroupId, Inode, Precondition, Quota, QuotaHolder, QuotaId, Uid, Usage};
@@ -302,9 +302,9 @@ fn a_listing_has_pages_and_leaves_out_private_and_removed_directories() {
         set.op(mkdir(&dir));
         set.as_admin(set_quota(&dir, bytes(1)));
     }
-    set.op(remove("/0", Removal::Tree));
+    set.as_admin(remove("/0", Removal::Tree));
     set.op(set_attrs("/1", AttrChanges::mode(0o711)));
-    set.op(rename("/2", "/1/secret", Never));
+    set.as_admin(rename("/2", "/1/secret", Never));
     for (user, count) in [(ann(), 299), (bob(), 297)] {
         let view = UserView::new(set.exclusive_state(FIRST), &user);
         let (first, next) = view.quotas_below(&path("/"), None).unwrap();
@@ -330,4 +330,23 @@ fn fsck_finds_a_wrong_counter_and_a_wrong_index() {
             "the usage of uid 1000 lacks 5 bytes and 1 entries"
         ]
     );
+}
+
+#[test]
+fn no_user_takes_its_path_from_a_quota_in_a_child_shard() {
+    for shards in [&["/t/d"][..], &["/t/d/e"], &["/t", "/t/d"]] {
+        for op in [rename("/t", "/x", Never), remove("/t", Removal::Tree)] {
+            let mut set = ShardSet::with(&["/t/d/e"], shards);
+            set.client.user = admin();
+            set.op(set_quota("/t/d/e", bytes(1)));
+            set.client.user = ann();
+            let pending = set.prepare(vec![op], true);
+            let result = pending.and_then(|pending| set.complete(&pending).remove(0));
+            assert_eq!(
+                result,
+                Err(Reason::Access(AccessReason::SetByAdmin).into()),
+                "{shards:?}"
+            );
+        }
+    }
 }

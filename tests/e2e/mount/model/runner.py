@@ -118,6 +118,7 @@ class Runner:
         cluster.dfs("quota", "set", self.root, *HIGH_LIMITS)
         self.tree.root.has_quota = True
         cluster.dfs("policy", "set", f"{self.root}/{DIRECTORY_NAMES[1]}", *POLICIES[0].split())
+        self.tree.lookup(ADMIN, (DIRECTORY_NAMES[1],)).has_policy = True
         self._store_private_copies()
 
     def _add_user(self, user, node):
@@ -372,9 +373,11 @@ class Runner:
         self.succeeded["exceed_quota"] += 1
 
     def change_policy(self):
-        """Changes the redundancy and the compression of a directory, which no user may notice."""
-        directory = self.admin.remote(self.workload.existing(Directory)[0])
+        """Changes the redundancy and the compression of a directory, which no read may show."""
+        path, entry = self.workload.existing(Directory)
+        directory = self.admin.remote(path)
         flags = self.rng.choice(POLICIES)
+        entry.has_policy = bool(flags)
         print("policy set", directory, flags)
         self.cluster.dfs("policy", "set", "--reset", directory, *flags.split())
 

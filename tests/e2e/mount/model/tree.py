@@ -75,6 +75,7 @@ class Directory(Entry):
     snapshots: dict = field(default_factory=dict)  # `Snapshot` by name, oldest first.
     markers: dict = field(default_factory=dict)  # The latest version of each removed name, with versioning.
     has_quota: bool = False
+    has_policy: bool = False
 
     def frozen(self):
         """Returns a copy without old versions, trash and snapshots."""
@@ -190,6 +191,9 @@ class Tree:
         parent = self.lookup(user, path[:-1], SEARCH)
         entry = parent.entries.get(path[-1])
         reject_if(not_found=not entry, denied=not parent.may_remove(user, entry or parent))
+        if isinstance(entry, Directory) and user != ADMIN:
+            dirs = [it for _, it in entry.walk() if isinstance(it, Directory)]
+            reject_if(denied=any(it.has_quota or it.has_policy for it in dirs))
         return parent
 
     def _parent_to_move(self, user, source, target):
