@@ -5,8 +5,8 @@ use crate::api::report::ChangeReport;
 use crate::client::Fs;
 use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, Policy};
-use dfs_proto::Op;
+use dfs_core::types::{Ceilings, DfsPath, Policy};
+use dfs_proto::{AdminStep, Op};
 
 impl Fs<'_> {
     /// Sets those fields of a directory's policy that are `Some` in `set`. With `reset`, the others
@@ -25,6 +25,22 @@ impl Fs<'_> {
     ) -> Result<ChangeReport> {
         self.send_policy(policy_request(path, set, reset).under(ids, ""))
             .await
+    }
+
+    /// Sets ceilings of a directory. With `reset`, its other ceilings are removed; otherwise they stay.
+    ///
+    /// # Errors
+    /// `denied` unless the user is an administrator. Otherwise as [`change`](Fs::change).
+    pub async fn set_ceilings(
+        self,
+        path: &DfsPath,
+        set: Ceilings,
+        reset: bool,
+        ids: &OpIds,
+    ) -> Result<ChangeReport> {
+        let path = path.clone();
+        let step = Box::new(AdminStep::SetCeilings { set, reset });
+        self.change(Op::Administer { path, step }, ids).await
     }
 
     /// Like [`set_policy`](Fs::set_policy), but the redundancy may survive fewer failures than the

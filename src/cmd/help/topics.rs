@@ -25,7 +25,10 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "fsck", "scrub", "repair", "recover",
         ],
     ),
-    ("Space", &["df", "quota", "upload", "lifecycle", "gc"]),
+    (
+        "Space",
+        &["df", "quota", "ceiling", "upload", "lifecycle", "gc"],
+    ),
     (
         "Users",
         &["login", "whoami", "token", "user", "group", "key", "ca"],

@@ -5,7 +5,7 @@ use crate::view::json_view;
 use PolicyValue::{Bytes, Choice, Count, Flag, Milliseconds, Text};
 use dfs_client::RewriteReport;
 use dfs_core::config::units::{exact_duration, exact_size};
-use dfs_core::types::{Compression, DfsPath, Policy, Versioning};
+use dfs_core::types::{Ceilings, Compression, DfsPath, Policy, Versioning};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -95,7 +95,7 @@ pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'
         Compression::Off => "off",
         Compression::Zstd => "zstd",
     };
-    vec![
+    let mut settings = vec![
         setting("keep-versions", Count(now.keep_versions.into()), |p| {
             p.keep_versions.is_some()
         }),
@@ -127,7 +127,36 @@ pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'
         versioning_setting(policies, "object-lock", |it| Flag(it.object_lock)),
         versioning_setting(policies, RETAIN_FOR, |it| Milliseconds(it.retain_for_ms)),
         versioning_setting(policies, "retention-mode", |it| Choice(it.retention_mode)),
-    ]
+    ];
+    settings.extend(ceilings(policies));
+    settings
+}
+
+/// Returns the ceilings that apply on a path, each from the highest directory with the strictest value.
+pub fn ceilings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'_>> {
+    let all = Policy::inherited(policies.iter().map(|(_, own)| *own)).ceilings;
+    let ceiling = |flag, part: fn(Ceilings) -> Option<PolicyValue>| {
+        let value = part(all)?;
+        let origin = policies
+            .iter()
+            .find(|(_, own)| part(own.ceilings) == part(all));
+        let from = origin.map(|(dir, _)| dir);
+        Some(PolicySetting { flag, value, from })
+    };
+    let found = [
+        ceiling("max-trash", |it| it.trash_ms_max.map(Milliseconds)),
+        ceiling("max-retention", |it| it.retention_ms_max.map(Milliseconds)),
+        ceiling("no-compliance", |it| {
+            it.forbids_compliance.then_some(Flag(true))
+        }),
+        ceiling("no-public-access", |it| {
+            it.forbids_public_access.then_some(Flag(true))
+        }),
+        ceiling("no-snapshots", |it| {
+            it.forbids_snapshots.then_some(Flag(true))
+        }),
+    ];
+    found.into_iter().flatten().collect()
 }
 
 /// Returns one part of the versioning. It comes from the highest directory from which on it has that
@@ -170,6 +199,7 @@ pub fn describe_change(
         .filter(|state| state.has_object_lock() && !locks);
     let mut new = if reset { set } else { set.or(&own) };
     new.versioning = permanent.or(set.versioning).or(own.versioning);
+    new.ceilings = own.ceilings;
     changed.push((path.clone(), new));
     let before = effective_settings(policies);
     let after = effective_settings(&changed);

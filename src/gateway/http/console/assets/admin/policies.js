@@ -26,6 +26,14 @@ const VERSIONING = {
   retain_for_ms: ["Default retention", "How long a new version cannot be erased", "milliseconds"],
   retention_mode: ["Retention mode", "Governance or compliance"],
 };
+/** The response has only those that are set. */
+const CEILINGS = {
+  max_trash_ms: ["Longest trash time", "Also caps a longer one that is set", "milliseconds"],
+  max_retention_ms: ["Longest retention", "For new and extended retentions", "milliseconds"],
+  no_compliance: ["No compliance mode", "For new and extended retentions", "boolean"],
+  no_public_access: ["No public access", "Public policies and ACLs grant nothing", "boolean"],
+  no_snapshots: ["No snapshots", "Only administrators create them", "boolean"],
+};
 const COMPRESSIONS = [["", "Inherit"], ["zstd", "zstd"], ["off", "off"]];
 
 const fieldOf = (key) => key.replace(/_ms$/, "");
@@ -78,14 +86,16 @@ function Policy({ me, path }) {
       <td>${origin(policy[key].from)}</td>
     </tr>`;
     const card = (title, settings, action, onClick) => html`<${Card} title=${title}
-      aside=${mayChange && html`<${Button} icon="rename" onClick=${onClick}>${action}<//>`}>
+      aside=${mayChange && action && html`<${Button} icon="rename" onClick=${onClick}>${action}<//>`}>
       <${Table} label=${title} wraps headings=${["Setting", "Value", "From"]}>${Object.entries(settings).map(row)}<//>
     <//>`;
     const stored = Object.fromEntries(Object.keys(VERSIONING).map((key) => [key, policy[key].value]));
     const versioning = { name: visible(nameOf(path)) || "/", what: "directory", path, stored };
+    const ceilings = Object.entries(CEILINGS).filter(([key]) => policy[key]);
     return [
       card("Storage and history", STORAGE, "Edit policy", () => open(Edit, { path, policy, me })),
       card("Versioning and Object Lock", VERSIONING, "Edit versioning", () => open(Versioning, versioning)),
+      ceilings.length > 0 && card("Ceilings", Object.fromEntries(ceilings)),
     ];
   }
   function go(event) {
