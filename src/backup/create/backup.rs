@@ -255,6 +255,11 @@ impl Creator<'_> {
     fn handle(&self, event: BackupEvent, manifest: &mut Manifest) {
         match event {
             BackupEvent::Advanced(bytes) => self.progress.advance(bytes),
+            BackupEvent::Warning(relative, text) => {
+                let path = format!("{}/{relative}", self.options.path);
+                let path = DfsPath::parse(&path).map_or(path, |it| it.to_string());
+                self.progress.warn(&format!("{path}: {text}"));
+            }
             BackupEvent::Failed(relative, mut error) => {
                 // Name the path as the user did, because a temporary snapshot is gone afterwards.
                 let top = self.options.path.as_str().trim_end_matches('/');

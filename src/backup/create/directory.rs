@@ -7,10 +7,11 @@
 use crate::create::entry::{dir_entry, is_unchanged};
 use crate::create::files::{ChangedFile, SMALL_BYTES_MAX};
 use crate::create::previous::PreviousListing;
-use crate::create::run::BackupRun;
+use crate::create::run::{BackupEvent, BackupRun};
 use crate::format::{BackupEntry, ListingEncoder};
 use crate::repository::BlobKind;
 use bytes::Bytes;
+use dfs_client::SettingKind;
 use dfs_client::{EntryInfo, ListOptions, Page};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, Name, ReadLevel, Xattrs};
@@ -111,6 +112,11 @@ async fn read_attrs(run: &BackupRun, dir: &ChangedDir) -> Result<BackupEntry> {
         Some(_) => fs.xattrs(&dir.path, level).await?,
         None => Xattrs::default(),
     };
+    if let Some(text) = info.settings_left_out(&[SettingKind::StoragePolicy, SettingKind::Quota]) {
+        let event = BackupEvent::Warning(run.relative(&dir.path).to_owned(), text);
+        // The receiver is gone only if the backup has failed.
+        let _ = run.events.send(event).await;
+    }
     Ok(dir_entry(dir.name.clone(), &info, &xattrs))
 }
 

@@ -34,6 +34,8 @@ pub(super) struct BackupRun {
 pub(super) enum BackupEvent {
     /// This many more bytes of files are stored or unchanged.
     Advanced(u64),
+    /// The backup lacks settings of the directory with this path below the top.
+    Warning(String, String),
     /// The entry at this path below the root cannot be read.
     Failed(String, Box<Error>),
 }

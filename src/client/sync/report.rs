@@ -110,6 +110,10 @@ impl Progress for Tally<'_> {
         }
     }
 
+    fn warn(&self, text: &str) {
+        self.progress.warn(text);
+    }
+
     fn note(&self, text: &str) {
         self.progress.note(text);
     }

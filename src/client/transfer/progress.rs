@@ -26,6 +26,10 @@ pub trait Progress: Send + Sync {
     /// Reports an informational event, such as a resumed download. The CLI prints it to stderr with
     /// `-v`.
     fn note(&self, _text: &str) {}
+    /// Reports something that the user must know, but that is no failure. The CLI prints it unless `-q`.
+    fn warn(&self, text: &str) {
+        self.note(text);
+    }
 }
 
 /// A [`Progress`] that ignores all events.

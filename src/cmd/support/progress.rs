@@ -122,6 +122,12 @@ impl Progress for Bar<'_> {
         *self.stopped.lock() = Some(tree.clone());
     }
 
+    fn warn(&self, text: &str) {
+        if !self.cx.quiet() {
+            self.bar.suspend(|| print_note(text));
+        }
+    }
+
     fn note(&self, text: &str) {
         if self.cx.verbose() {
             self.bar.suspend(|| print_note(text));

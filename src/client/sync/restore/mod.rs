@@ -170,10 +170,7 @@ impl TreeRestore<'_> {
             last_ops.extend(self.origin_op(&entry, existing.as_ref()));
             last_ops.extend(self.quota_op(&entry, existing.as_ref()));
             let present = match &existing {
-                Some(EntryInfo::Dir(dir)) => Policy {
-                    versioning: None,
-                    ..dir.own_policy()
-                },
+                Some(EntryInfo::Dir(dir)) => dir.own_policy().storage_policy(),
                 _ => Policy::default(),
             };
             if let RestoreContent::Dir(policy, ..) = &entry.content
@@ -242,7 +239,7 @@ impl TreeRestore<'_> {
             let why = "that needs -a and an administrator";
             writer
                 .progress
-                .note(&format!("{path}: its quota is not restored ({why})"));
+                .warn(&format!("{path}: its quota is not restored ({why})"));
             return None;
         }
         Some(Op::SetQuota {

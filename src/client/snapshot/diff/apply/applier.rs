@@ -209,6 +209,10 @@ impl Progress for ApplyTally<'_> {
         self.progress.failed(&error);
     }
 
+    fn warn(&self, text: &str) {
+        self.progress.warn(text);
+    }
+
     fn note(&self, text: &str) {
         self.progress.note(text);
     }
