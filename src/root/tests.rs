@@ -396,6 +396,8 @@ fn a_uid_is_never_given_to_another_user() {
         (add("d", Some(0), &["new"]), Code::Exists),
         (add("d", Some(first), &[]), Code::Exists),
         (add("d", Some(u32::MAX), &[]), Code::Usage),
+        (add("d", Some(Uid::ANONYMOUS.0), &[]), Code::Usage),
+        (add("d", Some(Uid::LIFECYCLE.0), &[]), Code::Usage),
         (
             add("d", None, &["g"; SUPPLEMENTARY_GROUPS_MAX + 2]),
             Code::Usage,

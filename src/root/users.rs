@@ -316,7 +316,7 @@ impl AccountEditor<'_, '_> {
     }
 
     fn ensure_free(&self, uid: Uid) -> Result<()> {
-        if uid == UID_NONE {
+        if [UID_NONE, Uid::ANONYMOUS, Uid::LIFECYCLE].contains(&uid) {
             return Err(Error::usage(format!("uid {uid} is reserved")).hint("use another uid"));
         }
         let Some(owner) = self.users.iter().find(|user| user.account.uid == uid) else {

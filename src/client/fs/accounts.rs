@@ -31,7 +31,12 @@ impl AccountNames {
 
     /// Returns the name of a user, or else the number.
     pub fn user(&self, uid: Uid) -> Cow<'_, str> {
-        name_of(&self.accounts.users, uid).map_or_else(|| uid.to_string().into(), Cow::from)
+        let name = match uid {
+            Uid::ANONYMOUS => Some("anonymous"),
+            Uid::LIFECYCLE => Some("lifecycle"),
+            _ => name_of(&self.accounts.users, uid),
+        };
+        name.map_or_else(|| uid.to_string().into(), Cow::from)
     }
 
     /// Returns the name of a group, or else the number.

@@ -1,16 +1,22 @@
 //! `dfs user`: adds, changes, lists and revokes users.
 
 use crate::admin::node::show_done;
-use crate::output::error::Outcome;
+use crate::output::error::{Outcome, print_note};
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use dfs_client::{Client, admin};
+use dfs_client::access::DocumentKind;
+use dfs_client::{Client, EntryInfo, ListOptions, admin};
 use dfs_core::config::units::{exact_size, parse_size};
 use dfs_core::error::{Code, Error};
 use dfs_core::types::{DfsPath, Uid};
+use dfs_gateway_server::bucket::DIRECTORY_DEFAULT;
 use dfs_json::admin::{AddedUserJson, ListedUserJson, UserJson};
 use dfs_proto::{NewUser, RateLimits, UserChange, UserInfo};
+use std::time::Duration;
+
+/// How long a removal looks for the user's buckets and schedules.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 
 const CREATE_EXAMPLES: &str = "\
 # Add bob with the directory /home/bob, and create a token for the login
@@ -128,7 +134,17 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             client.admin().call(admin::SetUser(change)).await?
         }
         Verb::Rm { name, confirm } => {
-            ensure_removable(&client.admin().call(admin::Users).await?, &name)?;
+            let uid = ensure_removable(&client.admin().call(admin::Users).await?, &name)?;
+            if !cx.quiet() {
+                // An unavailable shard must not delay a revocation for long.
+                let noted =
+                    tokio::time::timeout(SURVEY_TIMEOUT, note_what_stays(cx, &client, uid, &name));
+                if !matches!(noted.await, Ok(Ok(()))) {
+                    print_note(
+                        "cannot list all buckets and schedules; `dfs status` names the user's later",
+                    );
+                }
+            }
             let action = format!("remove user {name} for good, with all identities and keys");
             if !confirm.allow(cx, &action).await? {
                 return Ok(());
@@ -140,7 +156,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 /// Fails as the removal would, so that neither a question nor a dry run promises too much.
-fn ensure_removable(users: &[UserInfo], name: &str) -> Result<(), Error> {
+fn ensure_removable(users: &[UserInfo], name: &str) -> Result<Uid, Error> {
     let Some(user) = users.iter().find(|user| user.name == name) else {
         let error = Error::not_found(format!("there is no user {name}"));
         return Err(error.hint("`dfs user ls` lists them"));
@@ -149,6 +165,46 @@ fn ensure_removable(users: &[UserInfo], name: &str) -> Result<(), Error> {
     if user.admin && !users.iter().any(is_other_admin) {
         let error = Error::new(Code::Conflict, format!("{name} is the only administrator"));
         return Err(error.hint("add another administrator first"));
+    }
+    Ok(user.uid)
+}
+
+/// Names the buckets and the snapshot schedules of a user.
+async fn note_what_stays(cx: &Context, client: &Client, uid: Uid, name: &str) -> Result<(), Error> {
+    let configured = cx.config.server.gateway.s3_directory.clone();
+    let buckets = configured.map_or_else(|| DfsPath::parse(DIRECTORY_DEFAULT), Ok)?;
+    let options = ListOptions {
+        attrs: true,
+        ..ListOptions::default()
+    };
+    let mut pages = client.fs().list(&buckets, options);
+    let unless_missing = |error: Error| (error.code == Code::NotFound).then_some(None).ok_or(error);
+    while let Some(page) = pages.next_page().await.or_else(unless_missing)? {
+        for (bucket, entry) in page.entries {
+            if let EntryInfo::Dir(dir) = entry
+                && dir.attrs.uid == uid
+            {
+                let mut note = format!("{}: this bucket belongs to {name}", buckets.join(&bucket)?);
+                for (kind, text) in [
+                    (DocumentKind::Policy, "; its policy stays in force"),
+                    (DocumentKind::Acl, "; its public ACL stays in force"),
+                    (
+                        DocumentKind::Lifecycle,
+                        "; its lifecycle rules keep running",
+                    ),
+                ] {
+                    note.extend(dir.has_document(kind).then_some(text));
+                }
+                print_note(note);
+            }
+        }
+    }
+    for (dir, listing) in client.snapshots().list_tree(&DfsPath::root()).await? {
+        if listing.schedules.iter().any(|it| it.author == uid) {
+            print_note(format_args!(
+                "{dir}: the snapshot schedule of {name} stops; set it again to keep it"
+            ));
+        }
     }
     Ok(())
 }

@@ -57,8 +57,8 @@ impl SnapshotVitals {
             let late = human_duration(age(schedule.next, now));
             let mut what = format!("{subject}: the {every} snapshot of {path} is {late} overdue");
             what.extend(schedule.error.iter().map(|error| format!(" ({error})")));
-            let hint =
-                "every shard below the directory needs a quorum, and no recovery may be open";
+            let hint = "every shard below the directory needs a quorum, and no recovery may be open; \
+                        set or remove a schedule that its author may no longer run";
             checks.push(check("snapshot_overdue", Severity::Warning, what, hint));
         }
         checks

@@ -3,7 +3,7 @@
 use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
-use dfs_core::error::{Code, Reason, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::ENTRY_ITEMS_MAX;
 use dfs_proto::{OpResult, ScheduleInfo};
 use dfs_shard::schema::snapshot_home::{ScheduledRun, SnapshotTask};
@@ -57,6 +57,15 @@ impl Coordinator {
         home: &Arc<Group>,
         schedule: &ScheduleInfo,
     ) -> Result<()> {
+        let accounts = self.cluster.view().cluster.accounts.clone();
+        if let Some(author) = accounts
+            .users
+            .iter()
+            .find(|it| it.uid == schedule.author && it.revoked)
+        {
+            let why = format!("its author {} was removed", author.name);
+            return Err(Error::new(Code::Denied, why));
+        }
         let leadership = home.proposer.leadership();
         // A leader without a quorum must freeze nothing, because it could not decide.
         home.raft.read_barrier().await?;
