@@ -3,7 +3,8 @@
 //! The operations themselves are never rewritten. [`txn`](crate::txn) describes the protocol.
 
 use crate::schema::payload::ChildJunction;
-use crate::schema::records::ParentLink;
+use crate::schema::records::{ParentLink, PathStep};
+use crate::schema::shared_documents::{HasSteps, share};
 use dfs_core::codec;
 use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::limits::PARTICIPANTS_MAX;
@@ -192,7 +193,14 @@ impl Reattachment {
     pub fn digest(reattachments: &[Reattachment]) -> u64 {
         match reattachments {
             [] => 0,
-            all => codec::with_encoded(&all, xxhash_rust::xxh3::xxh3_64),
+            all => codec::with_encoded(&share(all), xxhash_rust::xxh3::xxh3_64),
         }
+    }
+}
+
+impl HasSteps for Reattachment {
+    fn steps_mut(&mut self) -> impl Iterator<Item = &mut PathStep> {
+        let links = self.from.iter_mut().chain(&mut self.to);
+        links.flat_map(|link| &mut link.dirs)
     }
 }

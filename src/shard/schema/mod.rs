@@ -33,6 +33,7 @@ pub mod ranges;
 pub mod records;
 pub(crate) mod reject;
 mod results;
+mod shared_documents;
 pub mod snapshot_home;
 pub mod snapshots;
 pub mod steps;

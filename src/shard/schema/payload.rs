@@ -2,6 +2,7 @@
 
 use crate::schema::leases::{Lease, RangeHolder};
 use crate::schema::records::{DirRecord, FormerChild, Page, PageIndex, PathStep, SessionSlotRow};
+use crate::schema::shared_documents::HasSteps;
 use bytes::Bytes;
 use dfs_core::types::{
     BlobId, Content, FileInfo, GroupId, Inode, Name, NodeId, PageId, Pages, ReplicaId, SessionId,
@@ -155,6 +156,12 @@ pub struct ChildJunction {
     pub shard: GroupId,
     /// The path from that directory down to the shard's root.
     pub steps: Vec<PathStep>,
+}
+
+impl HasSteps for ChildJunction {
+    fn steps_mut(&mut self) -> impl Iterator<Item = &mut PathStep> {
+        self.steps.iter_mut()
+    }
 }
 
 /// A shard that a command has split off.

@@ -297,11 +297,13 @@ pub enum TxnOutput {
         /// first rejection.
         results: Vec<OpResult>,
         /// The child shards that must be frozen for the operations.
+        #[serde(with = "crate::schema::shared_documents")]
         reattachments: Vec<Reattachment>,
     },
     /// The shard is frozen. Its child shards must be frozen next.
     Frozen {
         participant: Participant,
+        #[serde(with = "crate::schema::shared_documents")]
         children: Vec<ChildJunction>,
     },
     Resolved(Decision),

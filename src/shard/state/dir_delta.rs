@@ -146,6 +146,19 @@ pub(crate) fn newest_of(one: Newest, other: Newest) -> Newest {
 
 /// Returns the hash of a directory record, with the fields that describe its subtree zeroed.
 pub(crate) fn attrs_hash(inode: Inode, record: &mut DirRecord) -> u64 {
+    hash_without_documents(inode, record).wrapping_add(documents_hash(inode, record))
+}
+
+/// Returns the part of [`attrs_hash`] for a bucket's documents, which are large and rarely change.
+pub(crate) fn documents_hash(inode: Inode, record: &DirRecord) -> u64 {
+    record.settings.documents.as_ref().map_or(0, |documents| {
+        codec::with_encoded(documents, |bytes| record_hash(&keys::dir(inode), bytes))
+    })
+}
+
+/// Returns the rest of [`attrs_hash`].
+pub(crate) fn hash_without_documents(inode: Inode, record: &mut DirRecord) -> u64 {
+    let documents = record.settings.documents.take();
     let stats = std::mem::take(&mut record.stats);
     let newest = std::mem::take(&mut record.newest);
     let reach = std::mem::take(&mut record.reach);
@@ -154,6 +167,7 @@ pub(crate) fn attrs_hash(inode: Inode, record: &mut DirRecord) -> u64 {
     let versions = record.attrs.extensions.take::<VersionStats>();
     let key = keys::dir(inode);
     let hash = codec::with_encoded(record, |bytes| record_hash(&key, bytes));
+    record.settings.documents = documents;
     record.stats = stats;
     record.newest = newest;
     record.reach = reach;

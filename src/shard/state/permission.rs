@@ -18,6 +18,8 @@ pub use dfs_access::{Permissions, READ, SEARCH, SET_GID, STICKY, WRITE};
 
 /// Steps of a policy's evaluation that take as long as one unit of the work budget.
 pub(crate) const STEPS_PER_UNIT: u64 = 8;
+/// Group ids that are compared in one such step.
+const GROUPS_PER_STEP: usize = 16;
 
 /// Like [`dfs_access::decide`], and reads the tags of a file if a policy tests them. The caller must
 /// charge the verdict's steps.
@@ -47,7 +49,13 @@ pub(crate) fn verdict_on(
     target: Target<'_>,
 ) -> Result<Verdict> {
     let verdict = decide(batch, caller.user, action, target)?;
-    batch.charge(verdict.steps / STEPS_PER_UNIT)?;
+    // Each entry of an ancestor's ACL may be compared with all groups of the caller.
+    let dirs = target.ancestors.restricted.iter();
+    let entries: usize = dirs
+        .map(|(_, dir)| dir.acl.as_ref().map_or(1, |acl| acl.entries().len()))
+        .sum();
+    let searched = entries * (1 + caller.user.groups.len() / GROUPS_PER_STEP);
+    batch.charge((verdict.steps + searched as u64) / STEPS_PER_UNIT)?;
     Ok(verdict)
 }
 

@@ -112,6 +112,8 @@ impl EntryLocation {
                 local: inode,
             });
         }
+        let acl = dir.ancestors.parent.acl.as_ref();
+        batch.charge(acl.map_or(0, |acl| acl.entries().len() as u64))?;
         Ok(self.dir)
     }
 }

@@ -121,7 +121,7 @@ fn apply_shard(
 ) -> Result<Vec<Reply>> {
     let mut replies = Vec::with_capacity(entries.len());
     for entry in entries {
-        if batch.bytes() >= bytes_max || batch.has_new_layout() {
+        if batch.memory_bytes() >= bytes_max || batch.has_new_layout() {
             break;
         }
         replies.push(match &entry.payload {

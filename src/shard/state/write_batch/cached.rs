@@ -1,10 +1,12 @@
 //! Pure: what a write batch caches about directories, and how changes to it are undone.
 
 use crate::schema::quotas::DirQuota;
-use crate::schema::records::{DirRecord, Newest, Reach};
-use crate::state::dir_delta::{DirDelta, attrs_hash};
-use dfs_access::{Ancestors, DirSettings};
+use crate::schema::records::{DirRecord, Newest, ParentLink, Reach};
+use crate::state::dir_delta::{DirDelta, documents_hash, hash_without_documents};
+use dfs_access::{AccessAcl, Ancestors, DefaultAcl, DirSettings};
+use dfs_core::codec::encoded_len;
 use dfs_core::types::{DirVersion, Inode, Policy, ShardTime, Timestamp, Versioning};
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
@@ -81,8 +83,12 @@ impl VersionedTree {
 pub(super) struct CachedDir {
     /// `None`: the directory does not exist.
     pub record: Option<DirRecord>,
-    /// See [`attrs_hash`].
+    /// See [`attrs_hash`](crate::state::dir_delta::attrs_hash).
     pub attrs_hash: u64,
+    /// The part of it for the documents.
+    pub documents_hash: u64,
+    /// See [`rule_bytes`].
+    pub rule_bytes: usize,
     pub dirty: bool,
     /// The number of the last budget that has paid for this record; 0: none.
     pub charged_to: u64,
@@ -92,14 +98,38 @@ pub(super) struct CachedDir {
 
 impl CachedDir {
     pub fn new(inode: Inode, mut record: Option<DirRecord>, dirty: bool) -> CachedDir {
+        let documents_hash = record.as_ref().map_or(0, |it| documents_hash(inode, it));
+        let rest = record
+            .as_mut()
+            .map_or(0, |it| hash_without_documents(inode, it));
         CachedDir {
-            attrs_hash: record.as_mut().map_or(0, |dir| attrs_hash(inode, dir)),
+            attrs_hash: rest.wrapping_add(documents_hash),
+            documents_hash,
+            rule_bytes: record.as_ref().map_or(0, rule_bytes),
             record,
             dirty,
             charged_to: 0,
             saved_for: 0,
         }
     }
+}
+
+/// Returns the size of a directory's documents and ACLs. The rest of its record is small.
+pub(super) fn rule_bytes(dir: &DirRecord) -> usize {
+    let fields = &dir.attrs.extensions;
+    let documents = dir.settings.documents.as_ref().map_or(0, encoded_len);
+    let access = fields.get::<AccessAcl>().as_ref().map_or(0, encoded_len);
+    let default = fields.get::<DefaultAcl>().as_ref().map_or(0, encoded_len);
+    documents + access + default
+}
+
+/// The shard's decoded parent link, which has the documents and ACLs of all ancestors.
+pub(super) struct CachedLink {
+    pub link: Option<ParentLink>,
+    /// The size of its record.
+    pub bytes: usize,
+    /// See [`CachedDir::charged_to`].
+    pub charged_to: Cell<u64>,
 }
 
 /// An undo record for one change of directory records.

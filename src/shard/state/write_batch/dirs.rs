@@ -5,8 +5,8 @@ use crate::schema::quotas::index_key;
 use crate::schema::records::{DirRecord, Newest, Reach, decode};
 use crate::schema::reject::{WALK_MAX, corrupt_record, unreachable_dir};
 use crate::schema::versioning::VersionStats;
-use crate::state::dir_delta::{DirDelta, attrs_hash};
-use crate::state::write_batch::cached::{AncestorChain, CachedDir, DirUndo, WalkUndo};
+use crate::state::dir_delta::{DirDelta, hash_without_documents};
+use crate::state::write_batch::cached::{AncestorChain, CachedDir, DirUndo, WalkUndo, rule_bytes};
 use crate::state::write_batch::meter::ITEM_COST;
 use crate::state::write_batch::{Undo, WriteBatch};
 use bytes::Bytes;
@@ -22,10 +22,12 @@ impl WriteBatch<'_> {
             Vacant(entry) => {
                 let bytes = self.view.get(&keys::dir(inode))?;
                 let record = bytes.map(|bytes| decode(&bytes)).transpose()?;
-                entry.insert(Box::new(CachedDir::new(inode, record, false)))
+                let dir = CachedDir::new(inode, record, false);
+                self.rule_bytes += dir.rule_bytes;
+                entry.insert(Box::new(dir))
             }
         };
-        self.meter.charge_dir(&mut dir.charged_to);
+        self.meter.charge_dir(&mut dir.charged_to, dir.rule_bytes);
         Ok(dir)
     }
 
@@ -49,7 +51,7 @@ impl WriteBatch<'_> {
         self.find_dir(inode)?.ok_or_else(|| missing_dir(inode))
     }
 
-    /// Like [`dir`](Self::dir), but neither caches nor charges the record. For scans of many.
+    /// Like [`dir`](Self::dir), for scans of many: caches nothing, and charges only documents and ACLs.
     pub(crate) fn peek_dir(&self, inode: Inode) -> Result<DirRecord> {
         let record = match self.dirs.get(&inode) {
             Some(cached) => cached.record.clone(),
@@ -60,6 +62,8 @@ impl WriteBatch<'_> {
                 .map(decode)
                 .transpose()?,
         };
+        self.meter
+            .charge_rules(record.as_ref().map_or(0, rule_bytes));
         record.ok_or_else(|| missing_dir(inode))
     }
 
@@ -69,6 +73,7 @@ impl WriteBatch<'_> {
         let is_dropped = record.is_none();
         let is_indexed = record.as_ref().is_some_and(|dir| dir.is_indexed(inode));
         let new = CachedDir::new(inode, record, true);
+        self.rule_bytes += new.rule_bytes;
         let hash = new.attrs_hash;
         let before = std::mem::replace(self.for_change(inode, self.newest_snapshot())?, new);
         let delta = hash.wrapping_sub(before.attrs_hash);
@@ -105,7 +110,7 @@ impl WriteBatch<'_> {
             record.attrs.mtime = now;
             record.attrs.ctime = now;
         }
-        let hash = attrs_hash(inode, record);
+        let hash = hash_without_documents(inode, record).wrapping_add(dir.documents_hash);
         let delta = hash.wrapping_sub(dir.attrs_hash);
         dir.attrs_hash = hash;
         dir.dirty = true;

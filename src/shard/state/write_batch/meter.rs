@@ -12,6 +12,8 @@ const STAGED_BYTES_PER_UNIT: usize = 4;
 /// The first access to a directory under a budget, or replacing its record. The record is decoded,
 /// kept in memory, and usually written back.
 pub(crate) const DIR_COST: u64 = 96;
+/// The same for its documents and ACLs, of which a budget therefore holds at most 40 MB.
+const RULE_BYTES_PER_UNIT: usize = 8;
 /// Decoding and copying one item of a list inside a record, such as an extent.
 pub(crate) const ITEM_COST: u64 = 4;
 
@@ -68,13 +70,19 @@ impl Meter {
     }
 
     /// Charges an access to a directory. `charged_to` is the last budget that has paid for it.
-    pub fn charge_dir(&self, charged_to: &mut u64) {
+    pub fn charge_dir(&self, charged_to: &mut u64, rule_bytes: usize) {
         if *charged_to == self.budget {
             self.charge(1);
         } else if !self.is_paused {
             *charged_to = self.budget;
             self.charge(DIR_COST);
+            self.charge_rules(rule_bytes);
         }
+    }
+
+    /// Charges the documents and ACLs of a directory.
+    pub fn charge_rules(&self, bytes: usize) {
+        self.charge_size((bytes / RULE_BYTES_PER_UNIT) as u64);
     }
 
     /// Fails with `Reason::OverBudget` if the running operation must be interrupted.

@@ -41,12 +41,13 @@ use crate::schema::reject::{OpError, StepResult, corrupt_record};
 use crate::schema::versioning::Bypass;
 use crate::state::write_batch::reattachment_log::ReattachmentLog;
 use bytes::Bytes;
-use cached::{DirCache, DirUndo};
+use cached::{CachedLink, DirCache, DirUndo};
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, QuotaId, ShardTime};
 use dfs_proto::Rejection;
 use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use meter::Meter;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -62,6 +63,7 @@ pub struct WriteBatch<'v> {
     dirs: DirCache,
     /// The changed rows of quotas. They stay decoded too, because each write changes its owner's.
     changed_quotas: BTreeMap<QuotaId, QuotaRow>,
+    link: OnceCell<CachedLink>,
     /// Path of the shard's root; empty for `/`. `None`: not read yet.
     prefix: Option<Arc<str>>,
     /// The directories that were resolved, by absolute path; the path of `/` is empty.
@@ -91,6 +93,8 @@ pub struct WriteBatch<'v> {
     split_off: Vec<SplitOff>,
     /// Total bytes ever staged.
     bytes: usize,
+    /// Total bytes of the documents and ACLs of the cached directories.
+    rule_bytes: usize,
 }
 
 /// An undo record for one staged change.
@@ -125,6 +129,7 @@ impl<'v> WriteBatch<'v> {
             staged: BTreeMap::new(),
             dirs: DirCache::default(),
             changed_quotas: BTreeMap::new(),
+            link: OnceCell::new(),
             prefix: None,
             paths: HashMap::new(),
             undo: Vec::new(),
@@ -135,13 +140,19 @@ impl<'v> WriteBatch<'v> {
             delegation_log: Default::default(),
             split_off: Vec::new(),
             bytes: 0,
+            rule_bytes: 0,
         })
     }
 
     /// Returns the total size of all staged keys and values, including replaced and rolled-back
-    /// ones. This approximates the batch's memory use.
+    /// ones.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Approximates the batch's memory use.
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes + self.rule_bytes
     }
 
     /// Returns the shard's header, including staged changes.
@@ -260,6 +271,7 @@ impl<'v> WriteBatch<'v> {
         {
             match &undo {
                 Undo::Staged(key, _) if key[0] == keys::INTENTS => self.intent_dirs = None,
+                Undo::Staged(key, _) if key[0] == keys::PARENT_LINK => self.link = OnceCell::new(),
                 Undo::Staged(key, _) if key[0] == keys::HISTORY => self.undo_history(key)?,
                 _ => {}
             }
@@ -305,8 +317,10 @@ impl<'v> WriteBatch<'v> {
 
     fn stage(&mut self, key: Bytes, value: Option<Bytes>) {
         debug_assert!(!matches!(key[0], keys::HEADER | keys::DIRS));
-        if key[0] == keys::INTENTS {
-            self.intent_dirs = None;
+        match key[0] {
+            keys::INTENTS => self.intent_dirs = None,
+            keys::PARENT_LINK => self.link = OnceCell::new(),
+            _ => {}
         }
         let bytes = key.len() + value.as_ref().map_or(0, Bytes::len);
         self.bytes += bytes;

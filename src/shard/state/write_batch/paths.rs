@@ -3,15 +3,39 @@
 use crate::schema::keys;
 use crate::schema::records::{ParentLink, decode};
 use crate::state::write_batch::WriteBatch;
-use crate::state::write_batch::cached::ResolvedDir;
+use crate::state::write_batch::cached::{CachedLink, ResolvedDir};
+use crate::state::write_batch::meter::ITEM_COST;
 use dfs_core::error::Result;
+use std::cell::Cell;
 use std::sync::Arc;
 
 impl WriteBatch<'_> {
-    /// Returns where the shard is attached; `None` for the shard of `/`.
+    /// Returns where the shard is attached; `None` for the shard of `/`. A budget pays for its size once.
     pub(crate) fn parent_link(&self) -> Result<Option<ParentLink>> {
-        let bytes = self.get(&keys::parent_link())?;
-        bytes.map(|bytes| decode(&bytes)).transpose()
+        let cached = self.cached_link()?;
+        let meter = &self.meter;
+        let is_paid = meter.is_paused || cached.charged_to.replace(meter.budget) == meter.budget;
+        let steps = cached.link.as_ref().map_or(0, |link| link.dirs.len());
+        meter.charge(ITEM_COST * steps as u64);
+        meter.charge_read(if is_paid { 0 } else { cached.bytes })?;
+        Ok(cached.link.clone())
+    }
+
+    fn cached_link(&self) -> Result<&CachedLink> {
+        if let Some(cached) = self.link.get() {
+            return Ok(cached);
+        }
+        let key = keys::parent_link();
+        let raw = match self.staged.get(&key) {
+            Some(staged) => staged.clone(),
+            None => self.view.get(&key)?,
+        };
+        let read = CachedLink {
+            link: raw.as_deref().map(decode).transpose()?,
+            bytes: raw.map_or(0, |raw| raw.len()),
+            charged_to: Cell::new(0),
+        };
+        Ok(self.link.get_or_init(|| read))
     }
 
     /// Records that the shard's path has changed or that it was removed.
