@@ -116,6 +116,8 @@ fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutpu
     batch.advance_time(proposal.time);
     let mut applied = ApplyOutput::default();
     let mut shares = Shares::default();
+    // Replicas differ in which entries share a write batch.
+    batch.clear_path_cache();
     for request in &proposal.requests {
         let run =
             |batch: &mut WriteBatch<'_>| sessions::apply_request(batch, request, proposal.wall);
@@ -133,6 +135,7 @@ fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutpu
         let run = |batch: &mut WriteBatch<'_>| txn::apply_step(batch, step, proposal.wall);
         let output = match charged_user(step) {
             Some(user) => {
+                batch.clear_path_cache();
                 let output = shares.run(batch, user, run)?;
                 output.unwrap_or(Err(POSTPONED.into()))
             }
@@ -176,7 +179,7 @@ impl Shares {
             return Ok(None);
         }
         let before = batch.work();
-        batch.start_budget();
+        batch.start_request_budget();
         let output = run(batch)?;
         *used += batch.work() - before;
         Ok(Some(output))

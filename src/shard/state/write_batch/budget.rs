@@ -2,7 +2,8 @@
 //! `docs/design/cluster/request-bounds.md` has the rules.
 //!
 //! 1. The charges are the same on every replica. Each budget starts as if all caches were empty,
-//!    and reads that only some replicas make are [`uncharged`](WriteBatch::uncharged).
+//!    except for the paths that earlier requests of its log entry have resolved. Reads that only
+//!    some replicas make are [`uncharged`](WriteBatch::uncharged).
 //! 2. Work that is rolled back stays charged.
 //! 3. Reads fail only inside [`within_budget`](WriteBatch::within_budget). So a decided transaction
 //!    and a maintenance task are never interrupted.
@@ -28,6 +29,8 @@ pub(crate) const USER_ENTRY_WORK_MAX: u64 = 3_000_000;
 /// An operation is interrupted only this far beyond the budget: more than resolving its paths can
 /// cost. Otherwise its rejection would tell how much of a path exists in a private directory.
 const OVERDRAFT: u64 = 250_000;
+/// Cached paths that a request takes over. No budget bounds their memory.
+const KEPT_PATHS_MAX: usize = 64;
 
 impl WriteBatch<'_> {
     /// Returns the units of work that were charged to all budgets so far.
@@ -41,8 +44,14 @@ impl WriteBatch<'_> {
         self.meter.for_sizes.get()
     }
 
-    /// Starts the budget of a request, a transaction step or a maintenance task.
+    /// Starts the budget of a transaction step or a maintenance task.
     pub(crate) fn start_budget(&mut self) {
+        self.clear_path_cache();
+        self.start_request_budget();
+    }
+
+    /// Starts a budget that may use the cached paths. The caller must have cleared them in this log entry.
+    pub(crate) fn start_request_budget(&mut self) {
         debug_assert!(!self.meter.is_paused, "invariant 1: work is not charged");
         debug_assert!(
             self.meter.interrupt_above.is_none(),
@@ -55,7 +64,9 @@ impl WriteBatch<'_> {
         self.meter.exemptions = 0;
         self.usage_log.reset();
         self.prefix = None;
-        self.clear_path_cache();
+        if self.paths.len() > KEPT_PATHS_MAX {
+            self.clear_path_cache();
+        }
     }
 
     /// Starts the budget of a trial on the leader. It is larger, because a trial has other clocks,
