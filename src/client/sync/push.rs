@@ -75,17 +75,26 @@ impl<'a> Push<'a> {
             ops.collect::<Vec<_>>()
         };
         let mut ops = Vec::new();
-        let mut not_kept = Vec::new();
+        let mut rest = Vec::new();
         let mut results = Vec::new();
         for read in self.writer.client.env().run_blocking(read).await {
             match read {
-                Ok((op, lost)) => {
+                Ok((op, fallback, lost)) => {
                     ops.push(op);
-                    not_kept.push(lost);
+                    rest.push((fallback, lost));
                 }
                 Err(error) => results.push(Err(error)),
             }
         }
+        let sent = self.writer.send_unnamed(ops).await?.into_iter();
+        let mut retries = Vec::new();
+        for (done, (fallback, lost)) in sent.zip(rest) {
+            match (done, fallback) {
+                (Err(error), Some(op)) if error.code == Code::Denied => retries.push((op, lost)),
+                (done, _) => results.push(done.map(|_| lost)),
+            }
+        }
+        let (ops, not_kept): (Vec<Op>, Vec<NotKept>) = retries.into_iter().unzip();
         let sent = self.writer.send_unnamed(ops).await?.into_iter();
         results.extend(sent.zip(not_kept).map(|(done, lost)| done.map(|_| lost)));
         Ok(results)
@@ -172,8 +181,9 @@ fn upload_of(item: &Item) -> Result<(LocalEntry, Overwrite)> {
     Ok((local_entry(item)?, overwrite))
 }
 
-/// Returns the operation that gives the remote side the attributes of the local side. Blocking.
-fn set_attrs(item: &Item, fidelity: Fidelity, archive: bool) -> Result<(Op, NotKept)> {
+/// Returns the operation that gives the remote side the attributes of the local side, and one for a
+/// user who may write but not set modes, unless that would leave the entry more open. Blocking.
+fn set_attrs(item: &Item, fidelity: Fidelity, archive: bool) -> Result<(Op, Option<Op>, NotKept)> {
     let entry = local_entry(item)?;
     let mut copied = fidelity.of_local(&entry.local, &entry.stat)?;
     if entry.stat.kind != Kind::Dir {
@@ -183,11 +193,18 @@ fn set_attrs(item: &Item, fidelity: Fidelity, archive: bool) -> Result<(Op, NotK
         // A shared directory keeps its set-group-id bit.
         copied.changes.mode.clear &= !SET_ID_BITS;
     }
-    let op = Op::SetAttrs {
-        path: entry.remote,
+    let op = |attrs| Op::SetAttrs {
+        path: entry.remote.clone(),
         precondition: item.precondition(),
-        attrs: copied.changes,
+        attrs,
         posix: None,
     };
-    Ok((op, copied.not_kept))
+    let present = item.remote.as_ref().map_or(0, |remote| remote.mode);
+    let takes_rights = present & !copied.changes.mode.apply(present) != 0;
+    let only_time = AttrChanges {
+        mtime: copied.changes.mtime,
+        ..AttrChanges::default()
+    };
+    let fallback = (!archive && !takes_rights).then(|| op(only_time));
+    Ok((op(copied.changes), fallback, copied.not_kept))
 }

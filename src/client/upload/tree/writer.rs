@@ -357,7 +357,7 @@ impl<'a> TreeWriter<'a> {
         results.extend(self.writer.revoke(temporary).await?);
         for error in results.into_iter().filter_map(Result::err) {
             // Without `archive`, merging into another user's directory leaves it as it is.
-            if error.is(Reason::NotOwner) && !self.writer.options.archive {
+            if error.code == Code::Denied && !self.writer.options.archive {
                 self.writer.progress.note(&error.to_string())
             } else {
                 self.fail(error)?
