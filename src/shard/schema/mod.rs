@@ -16,6 +16,7 @@
 //! - [`versioning`]: the rows of delete markers, and the totals over them.
 //! - `links`: how the names of one file refer to each other.
 //! - `results`: the encoding of a cached reply.
+//! - `shared_documents`: the encoding of many paths through one bucket.
 //! - `version`: the supported state machine versions.
 //! - `reject`: rejections, and errors for corrupt records.
 

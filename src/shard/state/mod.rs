@@ -3,9 +3,9 @@
 //! - `write_batch`: stages changes over a read view. All other writes go through it.
 //! - `resolve`: resolves paths to entries.
 //! - `entries`, `trash`: change entries, directory records and deletions.
-//! - `attrs`, `precondition`: the rules for attribute changes and for conditions.
-//! - [`permission`]: what the mode bits allow a user.
 //! - `settings`: who may drop a directory's settings, and what its ceilings reject.
+//! - `attrs`, `tags`, `precondition`: the rules for attribute changes and for conditions.
+//! - [`permission`]: asks for access decisions, and charges them.
 //! - `dir_delta`, `checksum`: recursive stats and subtree checksums.
 //! - `content`: the records that hold the content of files, and their edits.
 //! - `versions`: old versions.

@@ -1,5 +1,6 @@
 //! Tests the permission checks of changes within one shard. Ann and Bob share the group 50.
 
+mod policies;
 mod shared_dirs;
 
 use super::attrs::{chown, set_xattr};

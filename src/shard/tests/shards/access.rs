@@ -1,11 +1,17 @@
 //! Tests that permissions hold across shard boundaries, and do not depend on them.
 
 use crate::schema::command::Command;
-use crate::testing::{admin, ann, bob, mkdir, mkdir_all, put, remove, rename, set_attrs};
+use crate::schema::cross_shard::Reattachment;
+use crate::schema::steps::TxnOutput;
+use crate::testing::{
+    admin, ann, bob, bucket_policy, mkdir, mkdir_all, path, put, remove, rename, set_attrs,
+};
 use crate::tests::access::{chmod, purge};
 use crate::tests::attrs::chown;
 use crate::tests::shards::shard_set::ShardSet;
-use crate::{STATE_MACHINE_VERSION, WriteBatch, apply};
+use crate::{STATE_MACHINE_VERSION, WriteBatch, apply, read};
+use dfs_access::DocumentKind;
+use dfs_core::codec;
 use dfs_core::error::{Code, Reason};
 use dfs_core::types::Precondition::Absent;
 use dfs_core::types::Replacement::{Exchange, Never, Posix};
@@ -135,4 +141,66 @@ fn version_is_not_raised_between_prepare_and_commit() {
     assert_eq!(raise(&set), STATE_MACHINE_VERSION - 1);
     assert!(set.complete(&pending).iter().all(Result::is_ok));
     assert_eq!(raise(&set), STATE_MACHINE_VERSION);
+}
+
+fn with_policy(shards: &[&str], statements: &[&str]) -> ShardSet {
+    let mut set = ShardSet::with(&["/b/d"], shards);
+    set.op(put("/b/d/f", "", Absent));
+    set.op(Op::SetDocument {
+        path: path("/b"),
+        kind: DocumentKind::Policy,
+        text: Some(bucket_policy(statements)),
+    });
+    set
+}
+
+#[test]
+fn a_deny_below_a_tree_stops_its_removal_wherever_the_shards_end() {
+    for shards in [&[][..], &["/b"], &["/b/d"], &["/b", "/b/d"]] {
+        for at in ["/b", "/b/d"] {
+            let mut set = with_policy(shards, &["Deny * s3:DeleteObject b/d/f"]);
+            set.client.user = admin();
+            let pending = set.prepare(vec![remove(at, Removal::Tree)], true);
+            let result = pending.and_then(|pending| set.complete(&pending).remove(0));
+            assert_eq!(
+                result,
+                Err(Reason::NotOwnerOfTree.into()),
+                "{shards:?} {at}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_prepared_write_under_a_grant_gets_the_same_owner() {
+    let mut set = with_policy(&["/b/d"], &["Allow bob s3:PutObject b/*"]);
+    set.client.user = bob();
+    let ops = vec![mkdir("/x"), mkdir("/b/d/x"), put("/b/d/x/f", "", Absent)];
+    let pending = set.prepare(ops, true).unwrap();
+    assert!(set.complete(&pending).iter().all(Result::is_ok));
+    for at in ["/b/d/x", "/b/d/x/f"] {
+        let info = read::stat(&set.state(set.at("/b/d")), &path(at)).unwrap();
+        assert_eq!(info.attrs().unwrap().uid, ann().uid);
+    }
+    set.check();
+}
+
+#[test]
+fn a_message_about_many_shards_has_the_documents_of_their_bucket_once() {
+    let set = with_policy(&["/b/d"], &["Deny bob s3:PutObject b/*"; 150]);
+    let shard = set.at("/b/d");
+    let link = WriteBatch::new(&set.state(shard))
+        .unwrap()
+        .parent_link()
+        .unwrap()
+        .unwrap();
+    let link_bytes = codec::encoded_len(&link);
+    let output = TxnOutput::Prepared {
+        participant: None,
+        results: Vec::new(),
+        reattachments: vec![Reattachment::handover(shard, link, shard); 100],
+    };
+    let encoded = codec::encode(&output);
+    assert!(encoded.len() < 4 * link_bytes);
+    assert_eq!(codec::decode::<TxnOutput>(&encoded).unwrap(), output);
 }

@@ -7,7 +7,7 @@ use crate::schema::keys;
 use crate::testing::{TestShard, admin, bob, path, remove, rename, set_attrs};
 use crate::tests::content_support::{CHUNK, chunks, data, stage};
 use bytes::Bytes;
-use dfs_core::error::{Invalid, Reason};
+use dfs_core::error::{Code, Invalid, Reason};
 use dfs_core::limits::MULTIPART_TTL_MS;
 use dfs_core::types::{
     Content, MultipartUpload, Precondition, Replacement, S3Checksum, ShardTime, UploadId, Xattrs,
@@ -328,4 +328,20 @@ fn the_most_parts_at_the_deepest_key_fit_in_the_work_budget() {
         step_at(&format!("{deep}/d/k"), completion.step),
     ]);
     assert!(shard.send(request).iter().all(Result::is_ok));
+}
+
+#[test]
+fn every_step_obeys_a_policy_that_is_set_during_the_upload() {
+    let mut shard = started();
+    let owner = shard.user.clone();
+    let needs_tag = r#"Deny * s3:PutObject b/* {"Null":{"s3:RequestObjectTag/a":"true"}}"#;
+    shard.install_policy("/b", &owner, &[needs_tag]);
+    let part = put(1, 1, data(chunks(0..1)));
+    shard.op(part.clone());
+    for op in [create(KEY), complete(&[(1, 1)], Precondition::Absent)] {
+        assert_eq!(shard.rejected(op).code(), Code::Denied);
+    }
+    shard.install_policy("/b", &owner, &["Deny * s3:PutObject b/*"]);
+    assert_eq!(shard.rejected(part).code(), Code::Denied);
+    shard.op(step_at(KEY, MultipartStep::Abort));
 }
