@@ -30,7 +30,7 @@ pub(crate) fn rename(
     validate_paths(from, to, replace)?;
     let (source, moved) = find_source(batch, caller, from)?;
     check_source(batch, caller, &source, &moved.entry, replace)?;
-    let unchanged = access::output(batch, caller, &source, &moved.entry, Effect::Unchanged)?;
+    let output = access::output(batch, caller, &source, &moved.entry, Effect::Unchanged)?;
     if from == to {
         let wanted = match replace {
             Replacement::Matching(etag) => Precondition::Matches(etag),
@@ -38,7 +38,7 @@ pub(crate) fn rename(
             Replacement::Never | Replacement::Posix | Replacement::Exchange => Precondition::Any,
         };
         access::precondition(batch, caller, &source, wanted, Some(&moved.entry))?;
-        return Ok(unchanged);
+        return Ok(output);
     }
     junctions::before_change(batch, &moved.entry)?;
     // As in Linux, the errors of looking up the target come before the denials.
@@ -81,17 +81,14 @@ pub(crate) fn rename(
     if moved.entry.is_linked() && occupant.map(Entry::inode) == Some(moved.entry.inode()) {
         // rename(2) keeps both names of one file. All other interfaces promise that the source goes.
         if caller.posix.is_some() || replace == Replacement::Exchange {
-            return Ok(unchanged);
+            return Ok(output);
         }
         remove::discard(batch, caller, &source, moved.clone(), 0)?;
     } else {
         move_entry(batch, caller, source, &moved, target, existing, replace)?;
     }
     let effect = Effect::Changed;
-    Ok(OpOutput {
-        effect,
-        ..unchanged
-    })
+    Ok(OpOutput { effect, ..output })
 }
 
 /// Executes a rename that has passed all checks.

@@ -1,5 +1,7 @@
 //! Pure: applies `Op::Write`, which creates a file or makes its next version.
 
+mod body;
+
 use crate::links;
 use crate::ops::attrs::change_file;
 use crate::ops::writable::{self, Grant, WriteRequest};
@@ -14,9 +16,9 @@ use crate::state::{attrs, changelog, entries, leases, permission, precondition, 
 use crate::versioning::chain::VersionChain;
 use crate::versioning::supersede::NewVersion;
 use crate::versioning::{markers, object_lock, supersede, tree};
+use body::{has_checksum, object_fields, only_appends, validate_special};
 use dfs_access::{Action, STICKY, Subject};
 use dfs_core::error::{Invalid, Reason, Result};
-use dfs_core::limits::LINK_TARGET_BYTES_MAX;
 use dfs_core::types::{
     Attrs, ChargedTo, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation,
     ImportedFrom, Kind, MultipartUpload, Precondition, SET_ID_BITS, Special, Xattrs,
@@ -509,46 +511,5 @@ pub(super) fn output(file: &FileInfo, new_version: bool) -> OpOutput {
             chunks: file.chunks(),
             new_version,
         },
-    }
-}
-
-/// Returns whether a body leaves every existing byte as it is.
-fn only_appends(body: &Body) -> bool {
-    let is_append = |edit: &Edit| matches!(edit, Edit::Append(_));
-    matches!(body, Body::Edit(edits) if edits.iter().all(is_append))
-}
-
-fn validate_special(caller: &Caller<'_>, special: &Special) -> StepResult<()> {
-    match special {
-        Special::Symlink(target)
-            if target.is_empty() || target.len() > LINK_TARGET_BYTES_MAX || target.contains(&0) =>
-        {
-            reject(Reason::Invalid(Invalid::LinkTarget))
-        }
-        Special::CharDevice(_) | Special::BlockDevice(_) if !caller.user.admin => {
-            reject(Reason::OnlyAdminCreatesDevices)
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Returns the fields of the object that a body is the copy of.
-fn object_fields(body: &Body) -> Option<Extensions> {
-    let Body::Replace { checksum, .. } = body else {
-        return None;
-    };
-    let mut fields = Extensions::default();
-    fields.set(checksum.as_ref()?);
-    Some(fields)
-}
-
-/// Returns whether a file has the S3 ETag that the body sets, if it sets one.
-fn has_checksum(current: &FileInfo, body: &Body) -> bool {
-    match body {
-        Body::Replace {
-            checksum: Some(checksum),
-            ..
-        } => current.attrs.extensions.get() == Some(*checksum),
-        _ => true,
     }
 }
