@@ -3,8 +3,8 @@
 use crate::samples::{etag, file, path};
 use dfs_core::types::{FileVersion, VersionId, WallTime};
 use dfs_proto::{
-    ClientRequest, ClientResponse, LifecycleInfo, ScanEntry, ScanItem, ScanMode, ScanPage,
-    ScanRequest,
+    AccessFor, ClientRequest, ClientResponse, LifecycleInfo, ScanEntry, ScanItem, ScanMode,
+    ScanPage, ScanRequest,
 };
 
 pub(crate) fn requests() -> Vec<ClientRequest> {
@@ -19,6 +19,11 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
             mode: ScanMode::Versions {
                 before: Some(FileVersion(2)),
             },
+        },
+        ClientRequest::Access {
+            path: path("/b/f"),
+            actions: Vec::new(),
+            who: AccessFor::User("ann".into()),
         },
         ClientRequest::StatVersion {
             path: path("/b/f"),

@@ -1,5 +1,8 @@
 //! Tests the permission checks of reads, and the trace that repeats them for a running read.
 
+mod policies;
+mod reports;
+
 use crate::read::{self, ListQuery, Listing, Trace, Traced, UserView};
 use crate::schema::command::MaintenanceTask;
 use crate::testing::{

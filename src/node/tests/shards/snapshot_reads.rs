@@ -4,15 +4,16 @@ use crate::tests::support::ops::{embedded, purge, rename};
 use crate::tests::support::user::User;
 use crate::tests::{bob, run};
 use bytes::Bytes;
-use dfs_core::error::{Reason, Result};
+use dfs_access::DocumentKind;
+use dfs_core::error::{AccessReason, Reason, Result};
 use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::Precondition::Supersede;
-use dfs_core::types::{Name, SnapshotId};
+use dfs_core::types::{Name, PolicyAction, SnapshotId};
 use dfs_proto::call::{ClientCall, client as call};
-use dfs_proto::{AttrChanges, Effect};
+use dfs_proto::{AttrChanges, Effect, Op};
 use dfs_shard::schema::snapshot_home::SnapshotTask;
 use dfs_shard::testing::{
-    create_snapshot, mkdir, mkdir_all, path, put, remove_snapshot, set_attrs,
+    bucket_policy, create_snapshot, mkdir, mkdir_all, path, put, remove_snapshot, set_attrs,
 };
 
 /// Starts a node on which `/a` and `/a/b` are shards, and `/a/b/f` has one chunk.
@@ -58,7 +59,7 @@ async fn rejection(ann: &mut User, at: &str) -> Option<Reason> {
 }
 
 #[test]
-fn a_reader_passes_the_present_mode_of_the_directory_and_all_modes_in_the_snapshot() {
+fn a_reader_passes_the_present_modes_of_directories_and_all_modes_in_the_snapshot() {
     run(async {
         let mut user = start().await;
         let ann = &mut user;
@@ -73,13 +74,55 @@ fn a_reader_passes_the_present_mode_of_the_directory_and_all_modes_in_the_snapsh
         assert_eq!(rejection(ann, "/a/.snap/dir/b/f").await, no_search(4));
         let no_read = Some(Reason::NoReadPermission);
         assert_eq!(rejection(ann, "/a/.snap/file/b/f").await, no_read);
-        chmod(ann, "/a/b", 0o700).await;
         assert_eq!(rejection(ann, "/a/.snap/open/b/f").await, None);
+        chmod(ann, "/a/b", 0o700).await;
+        for at in ["/a/.snap/open/b/f", "/a/.snap/open/b/none"] {
+            assert_eq!(rejection(ann, at).await, no_search(4));
+        }
         chmod(ann, "/a", 0o700).await;
         assert_eq!(rejection(ann, "/a/.snap/open/b/f").await, no_search(1));
         assert_eq!(rejection(ann, "/a/.snap/none").await, no_search(1));
         user.stop();
     });
+}
+
+fn set_bucket_policy(at: &str, statement: &str) -> Op {
+    Op::SetDocument {
+        path: path(at),
+        kind: DocumentKind::Policy,
+        text: Some(bucket_policy(&[statement])),
+    }
+}
+
+#[test]
+fn a_deny_applies_in_a_snapshot_and_an_allow_does_not() {
+    for (bucket, is_kept) in [("/a", false), ("/a/b", true)] {
+        run(async move {
+            let mut user = start().await;
+            let ann = &mut user;
+            let action = PolicyAction::GetObjectVersion;
+            let denied = Some(Reason::from(AccessReason::PolicyDenies {
+                action,
+                statement: 1,
+            }));
+            snapshot(ann, "before").await;
+            ann.change(set_bucket_policy(bucket, "Deny * s3:GetObject */f"))
+                .await;
+            snapshot(ann, "during").await;
+            assert_eq!(rejection(ann, "/a/.snap/before/b/f").await, denied);
+            ann.change(set_bucket_policy(bucket, "Allow * s3:Get* *"))
+                .await;
+            assert_eq!(rejection(ann, "/a/.snap/before/b/f").await, None);
+            assert_eq!(
+                rejection(ann, "/a/.snap/during/b/f").await,
+                denied.filter(|_| is_kept)
+            );
+            chmod(ann, "/a/b", 0o700).await;
+            assert_eq!(rejection(ann, "/a/b/f").await, None);
+            assert!(rejection(ann, "/a/.snap/before/b/f").await.is_some());
+            user.stop();
+        });
+    }
 }
 
 #[test]

@@ -4,10 +4,11 @@ use crate::read;
 use crate::schema::command::{MaintenanceTask, Principal};
 use crate::schema::steps::{RecoveryStep, TxnStep};
 use crate::testing::{
-    TestShard, admin, bob, mkdir_all, path, put, remove, rename, set_attrs, undelete,
+    TestShard, admin, bob, bucket_policy, mkdir_all, path, put, remove, rename, set_attrs, undelete,
 };
 use crate::tests::shards::shard_set::{FIRST, ShardSet, policy};
 use crate::watch::{changes, in_doubt, position};
+use dfs_access::DocumentKind;
 use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 use dfs_core::types::Replacement::{Exchange, Never, Posix};
 use dfs_core::types::{ClusterId, FileId, GroupId, Kind, Precondition, Revision, Timestamp};
@@ -318,6 +319,46 @@ fn a_cursor_that_would_leave_a_gap_is_refused() {
     let detach = RecoveryStep::Detach(set.at("/w/s"));
     set.step(FIRST, TxnStep::Recover(Box::new(detach))).unwrap();
     assert_eq!(rejection(&set, "/x", newest), because(WatchEnd::Recovered));
+}
+
+fn set_bucket_policy(at: &str, statement: &str) -> Op {
+    Op::SetDocument {
+        path: path(at),
+        kind: DocumentKind::Policy,
+        text: Some(bucket_policy(&[statement])),
+    }
+}
+
+#[test]
+fn a_watch_works_under_an_allow_and_obeys_the_present_policy() {
+    for shards in [&[][..], &["/b"], &["/b/d"]] {
+        let mut set = ShardSet::with(&["/b/d"], shards);
+        set.op(chmod("/b", 0o700));
+        set.op(set_bucket_policy("/b", "Allow bob s3:ListBucket b"));
+        let [mut inside, mut above] =
+            ["/b", "/"].map(|at| Watcher::at(&set, (at, true), bob(), &now(&set)).unwrap());
+        set.op(write("/b/d/shown"));
+        assert_eq!(inside.drain(&set), ["create /b/d/shown"], "{shards:?}");
+        assert_eq!(above.drain(&set), ["create /b/d/shown"], "{shards:?}");
+        set.op(chmod("/b", 0o755));
+        set.op(write("/b/d/hidden"));
+        set.op(set_bucket_policy("/b", "Deny bob s3:ListBucket b"));
+        set.op(write("/other"));
+        assert!(inside.drain(&set)[0].contains("PolicyDenies"), "{shards:?}");
+        let mut events = above.drain(&set);
+        events.retain(|it| it != "attrs /b");
+        assert_eq!(events, ["create /other"], "{shards:?}");
+    }
+}
+
+#[test]
+fn the_changes_of_a_denied_bucket_are_not_replayed_after_it_has_left_the_shard() {
+    let mut set = ShardSet::with(&["/b"], &[]);
+    set.op(set_bucket_policy("/b", "Deny bob s3:ListBucket b"));
+    let mut watcher = Watcher::at(&set, ("/", true), bob(), &now(&set)).unwrap();
+    set.op(write("/b/hidden"));
+    set.split("/b").unwrap();
+    assert_eq!(watcher.drain(&set), ["Watch(Trimmed)"]);
 }
 
 #[test]
