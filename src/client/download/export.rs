@@ -67,6 +67,7 @@ impl Exporter {
             let rpc = &self.client.rpc;
             let resolved = rpc.resolve_shared((path.clone(), None), ReadLevel::Linearizable);
             let version = OpenVersion::new(&self.client, path, resolved.await?)?;
+            version.ensure_has_tags()?;
             if version.ensure_regular().is_ok() {
                 version.inline_content().await?;
             }

@@ -188,6 +188,7 @@ impl Writer<'_> {
         precondition: Precondition,
         source: &OpenVersion,
     ) -> Result<PendingWrite> {
+        source.ensure_has_tags()?;
         let file = &source.file;
         let xattrs = without_public_grant(source.xattrs.clone());
         target.attrs = self.fidelity.of_remote(&file.attrs, file.kind(), xattrs);

@@ -275,6 +275,7 @@ impl CopyRename<'_> {
 
 /// Returns all attributes of the source that the caller may give to a new file.
 async fn kept_attrs(writer: &Writer<'_>, source: &OpenVersion) -> Result<CopiedAttrs> {
+    source.ensure_has_tags()?;
     let attrs = &source.file.attrs;
     let kind = source.file.kind();
     let mut kept = writer

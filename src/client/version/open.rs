@@ -7,7 +7,7 @@ use crate::version::ticket::{RENEW_AFTER, Ticket};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{EMBEDDED_BYTES_MAX, UNPINNED_READ_BYTES_MAX};
 use dfs_core::types::{DfsPath, Extent, FileInfo, FileVersion, Kind, Pages, ReadLevel, Xattrs};
-use dfs_proto::{ExtentPage, LocatedExtent, Resolved};
+use dfs_proto::{ExtentPage, LocatedExtent, Resolved, TagsWithheld};
 use futures::stream::{self, BoxStream, StreamExt};
 use std::ops::Range;
 use std::sync::Arc;
@@ -212,6 +212,11 @@ impl OpenVersion {
         if let Some((_, pin)) = &self.hold {
             pin.release().await;
         }
+    }
+
+    /// Ensures that a copy with its extended attributes would have its tags.
+    pub(crate) fn ensure_has_tags(&self) -> Result<()> {
+        TagsWithheld::ensure_absent(&self.file).map_err(|error| error.at(&self.path))
     }
 }
 

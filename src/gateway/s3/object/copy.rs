@@ -2,7 +2,7 @@
 //! Only a new checksum, or a copy between two users, makes the gateway read the source.
 
 use dfs_client::types::{Precondition, S3Checksum, Xattrs};
-use dfs_client::{Object, ObjectAttrs, ObjectTarget, OpOutput};
+use dfs_client::{Object, ObjectAttrs, ObjectTarget, OpOutput, TagsWithheld};
 use dfs_gateway_server::policy::{Action, Fact};
 use futures::TryStreamExt;
 use http::HeaderMap;
@@ -56,6 +56,9 @@ pub(crate) async fn copy_object(
 
     let source = reader.open_source(&from, version).await?;
     conditions::check_source(headers, source.file())?;
+    if !replaces.tags {
+        TagsWithheld::ensure_absent(source.file()).map_err(|error| from.read_error(error))?;
+    }
     let mut attrs = ObjectAttrs {
         xattrs: xattrs_of_copy(source.xattrs(), replaces, headers)?,
         checksum: source.file().attrs.extensions.get(),

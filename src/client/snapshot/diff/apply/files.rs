@@ -65,6 +65,10 @@ impl Applier<'_> {
                 // The snapshot was removed, and another has its name now.
                 return Err(Reason::NoSuchSnapshot.at(&job.source.root));
             }
+            if let Err(error) = source.ensure_has_tags() {
+                self.fail(error)?;
+                continue;
+            }
             let wanted = job.wanted(entry.info(), source.xattrs.clone());
             if let Some(Ok(present)) = present
                 && (entry.is_same_version || self.has_content(&present, &source).await?)
