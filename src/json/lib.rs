@@ -8,6 +8,7 @@
 //! | `change`, `event` | the result of a change; an event of a watch |
 //! | `lock`, [`lock_token`] | locks, and the text of their tokens |
 //! | `cluster/` | status, events, space, quotas, access keys and ready lines |
+//! | `access` | verdicts with their rules, and what is public |
 //! | `error` | a failure |
 //! | [`name_range`] | the part of a directory that a shard has |
 //! | `transfer`, `xattr` | downloads, trees and syncs; extended attributes and bucket documents |
@@ -18,6 +19,7 @@
 //! | [`batch`] | the operations of an atomic batch |
 //! | [`values`], `timestamp` | parses ETags, versions, read levels and owners; formats times |
 
+mod access;
 pub mod admin;
 pub mod backup;
 pub mod batch;
@@ -37,6 +39,9 @@ pub mod values;
 mod view;
 mod xattr;
 
+pub use access::{
+    AccessJson, PublicActionJson, PublicEntryJson, PublicPageJson, RuleJson, VerdictJson,
+};
 pub use change::{Applied, ChangedJson, OpResultJson, OpStatusJson, OutputJson, PutJson};
 pub use cluster::cluster_event::{ClusterEventJson, ClusterEventsJson};
 pub use cluster::key::{CallerJson, KeyJson, KeysJson, LinkJson};

@@ -11,7 +11,10 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "cp", "append", "concat", "mv", "rm", "rmdir", "ln", "batch", "op",
         ],
     ),
-    ("Attributes", &["chmod", "chown", "xattr", "policy"]),
+    (
+        "Attributes",
+        &["chmod", "chown", "access", "xattr", "policy"],
+    ),
     (
         "Versions",
         &["versions", "restore", "undelete", "retention"],

@@ -71,6 +71,8 @@ def test_successful_responses_fit_their_schemas(cluster, directory):
         ("post", "/v1/rename", "", {"from": link, "to": f"{link}2"}),
         ("get", "/v1/dirs/{path}", directory, b""),
         ("get", "/v1/find/{path}", directory, b""),
+        ("get", "/v1/access/{path}", file, b""),
+        ("get", "/v1/public/{path}", directory, b""),
         ("get", "/v1/versions/{path}", file, b""),
         ("post", "/v1/restore/{path}", f"{file}?version=1", b""),
         ("delete", "/v1/files/{path}", file, b""),

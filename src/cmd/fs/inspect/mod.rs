@@ -1,5 +1,6 @@
 //! The verbs that list and describe entries.
 
+pub(crate) mod access;
 pub(crate) mod du;
 pub(crate) mod find;
 pub(crate) mod ls;

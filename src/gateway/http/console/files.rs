@@ -13,6 +13,7 @@ pub(super) const ALL: &[(&str, &str)] = embedded![
     "admin/settings.js",
     "admin/user-dialogs.js",
     "admin/users.js",
+    "files/access.js",
     "files/details.js",
     "files/dialogs.js",
     "files/list.js",

@@ -23,7 +23,7 @@ use utoipa::IntoParams;
 /// The entries of a page unless the request says otherwise, as in a listing.
 const PAGE_ENTRIES_DEFAULT: u32 = 1_000;
 /// A page ends at the first opportunity after this time, however few entries it has.
-const PAGE_TIME: Duration = Duration::from_secs(1);
+pub(super) const PAGE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

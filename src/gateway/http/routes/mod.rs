@@ -1,7 +1,7 @@
 //! The operations. The doc comment of a handler is its description in the OpenAPI document.
 //!
 //! - `files`: content; `dirs`: listings and directories; `entries`: attributes and renames
-//! - `find`: searches
+//! - `find`: searches; `access`: verdicts, and what is public
 //! - `links`: download links; `keys`: the caller, and access keys
 //! - `history`: versions and the trash; `versioning`: versioned trees, erasures and Object Lock
 //! - `snapshots`: snapshots and their schedules
@@ -14,6 +14,7 @@
 //!
 //! `Caller` is the first extractor of a handler, so nothing else is parsed for an unknown client.
 
+mod access;
 mod admin;
 mod batch;
 mod buckets;
@@ -50,6 +51,8 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
         routes!(dirs::make_dir),
         routes!(dirs::delete_dir),
         routes!(find::find),
+        routes!(access::get_access),
+        routes!(access::find_public),
         routes!(entries::stat),
         routes!(entries::rename),
         routes!(history::list_versions),

@@ -94,6 +94,7 @@ export function Details({ entry, mayWrite, mayRestore, onAction, onClose }) {
       }
       ${isFile && html`<${Button} onClick=${() => setSharing(true)}>Share<//>`}
       ${hasPolicy && html`<${Button} icon="policies" onClick=${() => (location.hash = policyLink(entry.path))}>Policy<//>`}
+      ${action("access", "users", "Access")}
       ${mayWrite && [action("rename", "rename", "Rename"), action("remove", "trash", "Delete")]}
       ${isFile && mayRestore && action("restore", "repair", "Restore")}
     </div>

@@ -6,6 +6,7 @@ import { html, useLoad, useState } from "../lib/ui.js";
 import { Dialog, Field, show } from "../parts/dialog.js";
 import { Icon } from "../parts/icon.js";
 import { Button, Empty, Failure, Loaded, Name } from "../parts/widgets.js";
+import { Access } from "./access.js";
 import { sizeOf } from "./list.js";
 import { Search } from "./search.js";
 import { NewSnapshot, RemoveSnapshot, Restore, Snapshots } from "./snapshots.js";
@@ -108,6 +109,7 @@ export const DIALOGS = {
   remove: Remove,
   trash: Trash,
   search: Search,
+  access: Access,
   snapshots: Snapshots,
   newSnapshot: NewSnapshot,
   removeSnapshot: RemoveSnapshot,

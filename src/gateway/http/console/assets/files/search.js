@@ -11,7 +11,7 @@ import { sizeOf } from "./list.js";
 /** A search pauses after this many further matches. */
 const STEP_ENTRIES = 100;
 const SHOWN_ERRORS_MAX = 3;
-const NOTHING = { entries: [], errors: [], errorCount: 0, next: null };
+export const NOTHING = { entries: [], errors: [], errorCount: 0, next: null };
 
 /** Leaves out the empty fields. A name without wildcards matches any part of a name. */
 function queryOf(fields) {
@@ -21,7 +21,7 @@ function queryOf(fields) {
 }
 
 /** Adds pages to `run.start`, and returns the result so far. */
-function useSearch(path, run) {
+export function useSearch(run, urlOf) {
   const [result, setResult] = useState();
   useEffect(() => {
     if (!run) return;
@@ -33,7 +33,7 @@ function useSearch(path, run) {
       do {
         show({ isRunning: true });
         const query = { ...run.query, from: found.next, limit: wanted - found.entries.length };
-        const page = await get(url("find", path, query), stop.signal);
+        const page = await get(urlOf(query), stop.signal);
         found = {
           entries: [...found.entries, ...page.entries],
           errors: [...found.errors, ...page.errors].slice(0, SHOWN_ERRORS_MAX),
@@ -47,8 +47,19 @@ function useSearch(path, run) {
   return result;
 }
 
+/** Shows why the result of `useSearch` is incomplete. */
+export const Skipped = ({ found: { errors, errorCount }, error }) =>
+  html`<${Failure} title="The search failed." error=${error} />
+    ${
+      errorCount > 0 &&
+      html`<${Notice} tone="warning"
+        title="${plural(errorCount, "directory", "directories")} could not be searched.">
+        ${errors.map((it) => html`<br /><${Name} of=${it.path} />: <${Prose} of=${it.message} />`)}
+      <//>`
+    }`;
+
 function Results({ path, found, isRunning, error, onAction, onMore }) {
-  const { entries, errors, errorCount, next } = found;
+  const { entries, next } = found;
   const item = (it) => html`<li key=${it.path}>
     <${Icon} name=${it.kind === "dir" ? "files" : "file"} />
     <p>
@@ -58,14 +69,7 @@ function Results({ path, found, isRunning, error, onAction, onMore }) {
     <${Button} onClick=${() => onAction("reveal", it)}>Show<//>
   </li>`;
   const state = isRunning ? "; searching…" : next || error ? " so far" : "";
-  return html`<${Failure} title="The search failed." error=${error} />
-    ${
-      errorCount > 0 &&
-      html`<${Notice} tone="warning"
-        title="${plural(errorCount, "directory", "directories")} could not be searched.">
-        ${errors.map((it) => html`<br /><${Name} of=${it.path} />: <${Prose} of=${it.message} />`)}
-      <//>`
-    }
+  return html`<${Skipped} found=${found} error=${error} />
     <small role="status">${plural(entries.length, "match", "matches")}${state}</small>
     ${entries.length > 0 && html`<ul class="trash matches" aria-label="Matches">${entries.map(item)}</ul>`}
     ${next && !isRunning && html`<${Button} onClick=${onMore}>Find more<//>`}`;
@@ -73,7 +77,7 @@ function Results({ path, found, isRunning, error, onAction, onMore }) {
 
 export function Search({ path, onAction, onClose }) {
   const [run, setRun] = useState();
-  const result = useSearch(path, run);
+  const result = useSearch(run, (query) => url("find", path, query));
   return html`<${Dialog} title="Search this directory and below" action="Search" staysOpen
     onSubmit=${(fields) => setRun({ query: queryOf(fields), start: NOTHING })} onClose=${onClose}>
     <${Field} label="Name" name="name" note="A part of it, or a pattern such as *.jpg. Case matters." />

@@ -116,6 +116,7 @@ function Browser({ me, path }) {
         maxlength=${SEARCH_CHARACTERS_MAX}
           onInput=${({ target }) => change({ search: target.value.replaceAll("/", "") })} />
       <${IconButton} icon="search" label="Search" onClick=${() => onAction("search")} />
+      <${IconButton} icon="users" label="Access to this directory" onClick=${() => onAction("access")} />
       <${Button} icon="events" onClick=${() => onAction("snapshots")}>Snapshots<//>
       ${!snapshot && html`<${Button} icon="trash" onClick=${() => onAction("trash")}>Trash<//>`}
       ${
