@@ -5,13 +5,14 @@
 //! split off, and its pages released.
 
 use crate::read::decisions::{PathAccess, ShownXattrs, VersionAccess};
-use crate::read::paths::{LookupResult, UserView, dir_path};
+use crate::read::paths::{LookupResult, UserView, Walk, dir_path};
 use crate::read::records::{header, owns_name, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{Page, PageIndex, Upload, decode};
 use crate::schema::steps::Principal;
 use crate::state::content::{blobs, draft, pages, released};
 use crate::versioning::chain::VersionChain;
+use crate::versioning::markers;
 use dfs_access::policy::Fact;
 use dfs_access::{Action, Rule, Subject, TAGS_XATTR};
 use dfs_core::error::{Reason, Result, VersioningReason};
@@ -249,6 +250,40 @@ impl UserView<'_> {
             Err(why) => return access.shown_xattrs(Subject::Name).and(Err(why.at(path))),
         };
         Ok(shown.select(self.user, blobs::xattrs(self.view, id)?))
+    }
+
+    /// Like [`walk`](Self::walk), and finds the versions of a file or, `with_markers`, also those behind
+    /// the name's delete marker.
+    pub(super) fn chain(
+        &self,
+        path: &DfsPath,
+        with_markers: bool,
+    ) -> Result<(Walk, Result<VersionChain, Reason>)> {
+        let (walk, found) = self.walk(path)?;
+        let why = match found {
+            Ok(LookupResult::File {
+                inode,
+                old_versions,
+                file,
+                ..
+            }) => {
+                let chain = VersionChain {
+                    inode,
+                    old_versions,
+                    latest: file,
+                };
+                return Ok((walk, Ok(chain)));
+            }
+            Ok(LookupResult::Dir { .. } | LookupResult::Junction { .. }) => Reason::IsDir,
+            Err(why) => why,
+        };
+        if with_markers
+            && let Some((parent, name)) = walk.parent.zip(path.name())
+            && let Some(marker) = markers::find(self.view, parent, &name)?
+        {
+            return Ok((walk, VersionChain::of(marker.row.entry).ok_or(why)));
+        }
+        Ok((walk, Err(why)))
     }
 }
 

@@ -16,8 +16,6 @@ use crate::state::intents::has_path;
 use crate::state::permission::ancestors_of_root;
 use crate::state::resolve::{self, strip_shard_prefix};
 use crate::state::write_batch::{WriteBatch, has_intents};
-use crate::versioning::chain::VersionChain;
-use crate::versioning::markers;
 use dfs_access::{
     Action, Ancestors, Bucket, Details, Permissions, SettingsStart, Subject, UnderPolicy,
 };
@@ -352,40 +350,6 @@ impl<'a> UserView<'a> {
             Err(why) => why,
         };
         Err(access.failure(action, why))
-    }
-
-    /// Like [`walk`](Self::walk), and finds the versions of a file or, `with_markers`, also those behind
-    /// the name's delete marker.
-    pub(super) fn chain(
-        &self,
-        path: &DfsPath,
-        with_markers: bool,
-    ) -> Result<(Walk, Result<VersionChain, Reason>)> {
-        let (walk, found) = self.walk(path)?;
-        let why = match found {
-            Ok(LookupResult::File {
-                inode,
-                old_versions,
-                file,
-                ..
-            }) => {
-                let chain = VersionChain {
-                    inode,
-                    old_versions,
-                    latest: file,
-                };
-                return Ok((walk, Ok(chain)));
-            }
-            Ok(LookupResult::Dir { .. } | LookupResult::Junction { .. }) => Reason::IsDir,
-            Err(why) => why,
-        };
-        if with_markers
-            && let Some((parent, name)) = walk.parent.zip(path.name())
-            && let Some(marker) = markers::find(self.view, parent, &name)?
-        {
-            return Ok((walk, VersionChain::of(marker.row.entry).ok_or(why)));
-        }
-        Ok((walk, Err(why)))
     }
 }
 

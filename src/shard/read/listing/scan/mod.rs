@@ -7,16 +7,17 @@
 //! - `access`: the action of a scan, and its details.
 //! - `entries`: the entries of one directory, in the order of their keys.
 //! - `names`: those entries, merged with the delete markers.
+//! - `ranges`: where the keys of another name range begin.
 
 mod access;
 mod entries;
 mod names;
+mod ranges;
 
 use crate::read::decisions::{PathAccess, VersionAccess, path_in};
 use crate::read::paths::{LookupResult, UserView, inside};
 use crate::read::records::{dir_record, header, partial_layout, prefix};
 use crate::schema::keys;
-use crate::schema::ranges::Layout;
 use crate::schema::records::{DirRecord, Entry};
 use crate::state::write_batch::has_intents;
 use crate::versioning::chain::VersionChain;
@@ -29,6 +30,7 @@ use dfs_proto::{
     ScanEntry, ScanItem, ScanMode, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
 use names::{Named, OrderedNames};
+use ranges::next_foreign_key;
 
 /// Records after which a scan stops, however few keys it has found: about the cost of the largest
 /// page of a directory with attributes.
@@ -174,31 +176,6 @@ impl UserView<'_> {
             _ => Ok(ScanPage::default()),
         }
     }
-}
-
-/// Returns the first key after `position` that belongs to another name range. Both are relative to the
-/// divided directory.
-///
-/// The owner changes at each boundary. It also changes around the keys of a directory whose name is a
-/// prefix of a boundary: `a` is stored before `a-b`, but `a/x` is listed after it.
-fn next_foreign_key(layout: &Layout, position: &[u8]) -> Option<Vec<u8>> {
-    let intervals = layout.intervals();
-    let mut candidates = Vec::new();
-    for name in intervals
-        .iter()
-        .flat_map(|it| it.start.iter().chain(&it.end))
-    {
-        let name = name.as_bytes();
-        candidates.push(name.to_vec());
-        for len in (0..name.len()).filter(|len| name[*len] < b'/') {
-            candidates.extend([b"/", b"0"].map(|next| [&name[..len], next].concat()));
-        }
-    }
-    let is_foreign = |key: &Vec<u8>| {
-        let name = key.strip_suffix(b"/").unwrap_or(key);
-        key[..] > *position && !intervals.iter().any(|it| it.contains(name))
-    };
-    candidates.into_iter().filter(is_foreign).min()
 }
 
 /// Returns whether a listing of versions shows this one. Links and special files are not objects.
