@@ -296,7 +296,7 @@ fn describe_request(facts: &Facts) -> String {
     let headers = if facts.headers.is_empty() {
         "no headers"
     } else {
-        "the headers of this one"
+        "your headers"
     };
     format!("a request made now, from {address}, {transport} TLS, with {headers}")
 }

@@ -284,7 +284,7 @@ impl<'a> UserView<'a> {
     pub fn stat(&self, path: &DfsPath) -> Result<EntryInfo> {
         let (walk, found) = self.walk(path)?;
         let access = self.after(path, &walk);
-        // Whoever may read or list an entry may look it up, so one decision is usually enough.
+        // A user who may read or list an entry may look it up, so one decision is usually enough.
         match found.map_err(|why| access.failure(Action::Lookup, why))? {
             LookupResult::Dir { inode, record } => {
                 let header = header(self.view)?;

@@ -23,7 +23,7 @@ def test_each_verdict_names_its_rule(cluster, s3, bucket, directory):
     assert verdict(cluster.json("access", "--user", "asker", file), "read") == expected
     assert verdict(cluster.api("GET", f"/v1/access{file}", key=key).json(), "read") == expected
     assert cluster.api("GET", f"/v1/access{file}?user=admin", key=key).status == 403
-    assert cluster.api("GET", f"/v1/access{file}?user=nobody-at-all").status == 404
+    assert cluster.api("GET", f"/v1/access{file}?user=unknown").status == 404
     publish(s3, bucket)
     text = cluster.dfs("access", "--anonymous", f"/s3/{bucket}/web/new").stdout.decode()
     assert f"allowed  statement 1 (Web) of the policy of /s3/{bucket}" in text

@@ -106,7 +106,7 @@ fn tags_and_other_attributes_are_separate_rights() {
 }
 
 #[test]
-fn a_scan_is_judged_by_its_own_prefix_and_shows_digests_unlike_a_listing() {
+fn a_scan_is_decided_by_its_own_prefix_and_shows_digests_unlike_a_listing() {
     let mut shard = bucket(
         0o700,
         &[r#"Allow bob s3:ListBucket d {"StringEquals":{"s3:prefix":""}}"#],

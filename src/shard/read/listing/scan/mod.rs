@@ -62,7 +62,7 @@ impl DirRecord {
 
 impl UserView<'_> {
     /// Returns the next keys of a bucket that this shard has. The user must be allowed to list
-    /// the directory of the prefix, and each below it that no common prefix covers. A policy judges all
+    /// the directory of the prefix, and each below it that no common prefix covers. A policy decides all
     /// of them by the scan's own prefix and delimiter, as in AWS.
     ///
     /// # Errors
