@@ -10,7 +10,7 @@ use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_access::{Action, Details, Subject};
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, NameRange, PolicyAction, UploadId};
 use dfs_proto::{MultipartInfo, MultipartQuery, MultipartResponse, PartsPage, UploadsPage};
 
@@ -107,11 +107,14 @@ impl UserView<'_> {
                 Some((rows, _, Some(_))) => page.next = Some(rows.upload()),
                 Some((_, id, None)) => {
                     let upload: Upload = decode(&row)?;
-                    let dir = dir_path(&metered, keys::inode_of(&key)?)?;
+                    let dir = match dir_path(&metered, keys::inode_of(&key)?) {
+                        // A rename above it has made the path too long for a key.
+                        Err(error) if error.code == Code::Usage => None,
+                        dir => dir?,
+                    };
                     let Some(dir) = dir.filter(|dir| dir.is_at_or_below(top)) else {
                         continue;
                     };
-                    // A rename above it can make the path too long for a key.
                     if let Ok(path) = dir.join(&keys::name_of(&key)?)
                         && is_listed(&path, Subject::Upload(upload.user))?
                     {
@@ -126,18 +129,23 @@ impl UserView<'_> {
             }
         }
         if page.next.is_none() && record.stats.junctions > 0 {
-            for child in junctions::attached_children(&mut WriteBatch::new(self.view)?)? {
-                // The node continues in the name ranges by itself.
-                if NameRange::of_prefix(&child.prefix).is_some() {
-                    continue;
-                }
-                let root = DfsPath::parse(&child.prefix)?;
+            for root in self.child_roots()? {
                 if root.is_at_or_below(top) && is_listed(&root, Subject::DirName)? {
                     page.child_shards.push(root);
                 }
             }
         }
         Ok(page)
+    }
+
+    /// Returns the roots of the child shards. The node continues in the name ranges by itself.
+    fn child_roots(&self) -> Result<Vec<DfsPath>> {
+        let mut children = junctions::attached_children(&mut WriteBatch::new(self.view)?)?;
+        children.retain(|child| NameRange::of_prefix(&child.prefix).is_none());
+        children
+            .iter()
+            .map(|child| DfsPath::parse(&child.prefix))
+            .collect()
     }
 
     fn first_upload_row(&self, from: &[u8]) -> Result<Option<(Bytes, Bytes)>> {

@@ -11,7 +11,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{junctions, resolve};
 use bytes::Bytes;
 use dfs_access::{Action, Principal, Subject};
-use dfs_core::error::Result;
+use dfs_core::error::{Code, Result};
 use dfs_core::limits::MULTIPART_TTL_MS;
 use dfs_core::types::{DfsPath, ShardTime, UploadId};
 use dfs_proto::space::{UnfinishedUpload, UploadPage};
@@ -58,7 +58,12 @@ pub fn unfinished_uploads(
                 return Ok(true);
             }
             let parts = std::mem::take(&mut part_bytes);
-            if let Some(mut found) = describe(&metered, key, &row, time)?
+            let found = match describe(&metered, key, &row, time) {
+                // Its path has become too long, which must not fail the listings of other users.
+                Err(error) if error.code == Code::Usage && row.user != filter.user.uid => None,
+                found => found?,
+            };
+            if let Some(mut found) = found
                 && found.path.is_at_or_below(&filter.under)
                 && (may(&seen, Action::ListUploads, &found)?
                     || row.user == filter.user.uid && may(&seen, Action::AbortUpload, &found)?)
