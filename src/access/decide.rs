@@ -133,6 +133,9 @@ impl Decision<'_> {
     fn by_own_rights(&self) -> Check {
         match &self.principal.role {
             Role::Anonymous => Err(Verdict::deny(Rule::Anonymous, AccessReason::NotPublic)),
+            Role::SharedMount(local) if self.target.ancestors.have_changed => {
+                self.rights_of(&local.user).check(self.action)
+            }
             Role::SharedMount(_) if self.is_system_call() => Ok(Rule::Kernel),
             Role::SharedMount(local) => self.rights_of(&local.user).check_at_entry(self.action),
             _ => self.rights_of(&self.principal.user).check(self.action),

@@ -23,6 +23,8 @@ pub struct Ancestors {
     pub ceilings: Ceilings,
     /// The custodian of the nearest one that sets versioning; `None`: the tree is not versioned.
     pub custodian: Option<Uid>,
+    /// In a snapshot: one has other permissions now, which the kernel of a shared mount does not see.
+    pub have_changed: bool,
 }
 
 impl Ancestors {

@@ -3,3 +3,4 @@
 mod fixtures;
 mod moves;
 mod order;
+mod reads;

@@ -9,8 +9,8 @@ use crate::state::permission;
 use crate::versioning::chain::VersionChain;
 use dfs_access::policy::Fact;
 use dfs_access::{
-    Action, Ancestors, Details, DirSettings, Principal, Rule, Subject, Superseded, TAGS_XATTR,
-    Target, UnderPolicy, Verdict,
+    Action, Ancestors, Details, DirSettings, Permissions, Principal, Role, Rule, Subject,
+    Superseded, TAGS_XATTR, Target, UnderPolicy, Verdict,
 };
 use dfs_core::error::{AccessReason, Error, Reason, Result};
 use dfs_core::types::{
@@ -86,11 +86,13 @@ impl<'a> PathAccess<'a> {
         if self.is_locked {
             return Err(self.error(Reason::NameLocked));
         }
-        let now = self
-            .present
-            .map(|dir| self.decide(action, dir.subject()))
-            .transpose()?;
-        Ok(now.filter(|now| !now.is_allowed()).unwrap_or(verdict))
+        let Some(dir) = self.present else {
+            return Ok(verdict);
+        };
+        let mut access = *self;
+        access.details.is_implied = dir.differs_from(subject);
+        let now = access.decide(action, dir.subject())?;
+        Ok(if now.is_allowed() { verdict } else { now })
     }
 
     pub fn may(&self, action: Action, subject: Subject<'_>) -> Result<bool> {
@@ -163,14 +165,19 @@ impl<'a> PathAccess<'a> {
         Ok(true)
     }
 
-    /// Returns whether a bucket policy covers the subject.
+    /// Returns whether a bucket's policy or S3 ACL covers the subject. For a shared mount, the present
+    /// permissions of a snapshot's directories count too, because its kernel cannot check them either.
     pub fn has_policy(&self, subject: Subject<'_>) -> bool {
         let mut states = self
             .present
             .map(Inherited::subject)
             .into_iter()
             .chain([subject]);
+        let has_changed = || {
+            self.ancestors.have_changed || self.present.is_some_and(|now| now.differs_from(subject))
+        };
         states.any(|it| self.target(it).is_under_policy())
+            || matches!(self.user.role, Role::SharedMount(_)) && has_changed()
     }
 
     /// Returns whether a running read must be decided again from time to time. Only a policy or the
@@ -297,6 +304,15 @@ impl Inherited {
     /// Returns the directory as the subject of a decision.
     pub(crate) fn subject(&self) -> Subject<'_> {
         Subject::Dir(&self.permissions, &self.settings)
+    }
+
+    /// Returns whether its permissions differ from those of a directory in more than the owner's bits.
+    pub(crate) fn differs_from(&self, other: Subject<'_>) -> bool {
+        let of_others = |dir: &Permissions| Permissions {
+            mode: dir.mode & 0o77,
+            ..dir.clone()
+        };
+        matches!(other, Subject::Dir(dir, _) if of_others(dir) != of_others(&self.permissions))
     }
 }
 

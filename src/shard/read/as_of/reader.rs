@@ -33,7 +33,12 @@ impl SnapshotDir {
     /// Continues a walk into it.
     pub fn enter(&self, ancestors: &mut Ancestors) {
         let depth = ancestors.count;
-        for state in self.present.iter().chain([&self.record.inherited()]) {
+        let then = self.record.inherited();
+        ancestors.have_changed |= self
+            .present
+            .as_ref()
+            .is_some_and(|now| now.differs_from(then.subject()));
+        for state in self.present.iter().chain([&then]) {
             ancestors.count = depth;
             ancestors.enter(state.permissions.clone(), &state.settings);
         }
