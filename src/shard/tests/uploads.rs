@@ -266,7 +266,12 @@ fn the_idle_time_survives_a_change_of_the_policy() {
         ..Policy::default()
     };
     shard.op(set_policy("/d", policy));
-    let found = read::unfinished_upload(&shard.keyspace, &upload, ShardTime(shard.time + 7));
+    let found = read::unfinished_upload(
+        &shard.keyspace,
+        &shard.user,
+        &upload,
+        ShardTime(shard.time + 7),
+    );
     assert_eq!(found.unwrap().unwrap().idle_ms, 7);
 }
 
