@@ -10,7 +10,7 @@ use crate::schema::records::{DirRecord, Entry, Header, Inherited, decode};
 use crate::schema::snapshots::SnapshotRow;
 use crate::schema::steps::Principal;
 use crate::state::{junctions, snapshots};
-use dfs_access::{Ancestors, Bucket, Details};
+use dfs_access::{Ancestors, Bucket, Details, Documents};
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, READ_NAMES_MAX};
 use dfs_core::types::{DfsPath, FileInfo, GroupId, Inode, Name, NameRange};
@@ -18,6 +18,7 @@ use dfs_proto::{DirInfo, EntryInfo, InSnapshot, Origin};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// Lookups after which a batch or a page ends: what the largest batch of live paths takes.
 const LOOKUPS_MAX: usize = 2 * READ_NAMES_MAX;
@@ -27,6 +28,8 @@ pub(super) struct SnapshotDir {
     pub record: DirRecord,
     /// What it permits now; `None`: the same, or it no longer exists.
     pub present: Option<Inherited>,
+    /// The documents that were taken from `record`, because they decide nothing.
+    pub ignored: Option<Arc<Documents>>,
 }
 
 impl SnapshotDir {
@@ -142,9 +145,8 @@ impl<'a> SnapshotReader<'a> {
             return Ok(None);
         };
         // Otherwise a policy that was repaired since would keep its bucket from being rolled back.
-        if dir == self.header.root && row.home == self.header.group {
-            record.settings.documents = None;
-        }
+        let is_top = dir == self.header.root && row.home == self.header.group;
+        let ignored = record.settings.documents.take_if(|_| is_top);
         let mut present = live
             .map(|live| live.inherited())
             .filter(|now| *now != record.inherited());
@@ -152,7 +154,11 @@ impl<'a> SnapshotReader<'a> {
             // The owner could change the mode, and needs the snapshot to undo a wrong one.
             now.permissions.mode |= 0o700;
         }
-        Ok(Some(SnapshotDir { record, present }))
+        Ok(Some(SnapshotDir {
+            record,
+            present,
+            ignored,
+        }))
     }
 
     /// Returns the bucket that has taken the name of the directory `old`, which is at `depth`.
@@ -255,6 +261,9 @@ pub(super) fn shown_dir(
         inode,
         record,
     )?;
+    for kind in dir.ignored.iter().flat_map(|it| it.by_kind().keys()) {
+        info.note_document(*kind);
+    }
     info.attrs.extensions.set(&InSnapshot(row.id));
     Ok(info)
 }

@@ -164,6 +164,7 @@ impl SnapshotReader<'_> {
         Ok(Some(Rc::new(SnapshotDir {
             record,
             present: None,
+            ignored: None,
         })))
     }
 
