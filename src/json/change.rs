@@ -37,7 +37,8 @@ pub struct OutputJson {
     etag: Option<String>,
     /// False if nothing had to change.
     changed: bool,
-    /// How long a removed entry can be undeleted, in milliseconds.
+    /// How long a removed entry can be undeleted, in milliseconds. Under a quota, the same user's later
+    /// removals and overwrites can end that sooner.
     #[serde(skip_serializing_if = "Option::is_none")]
     trash_ms: Option<u64>,
     /// The removed file has a delete marker, and stays until its versions are erased. Omitted if false.

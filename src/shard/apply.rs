@@ -6,7 +6,7 @@
 //! did.
 
 use crate::delegations;
-use crate::gc::{expire, history, purge, released};
+use crate::gc::{evict, expire, history, purge, released};
 use crate::ops::{objects, pins};
 use crate::quotas;
 use crate::schema::command::{
@@ -194,6 +194,7 @@ fn run_maintenance(
     use MaintenanceTask as Task;
     match task {
         Task::Purge { rows, records, now } => purge::purge(batch, rows, *records, *now),
+        Task::Evict(items) => evict::evict(batch, items),
         Task::DropUploads(rows) => expire::drop_uploads(batch, rows),
         Task::ClearRetentions(rows) => expire::clear_retentions(batch, rows, wall),
         Task::DropVersions(files) => expire::drop_versions(batch, files),

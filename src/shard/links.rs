@@ -7,13 +7,15 @@
 use crate::schema::keys;
 use crate::schema::records::{Entry, LoggedChange, PageIndex, encode};
 use crate::schema::reject::StepResult;
+use crate::schema::usage::VersionBytes;
 use crate::state::caller::Caller;
 use crate::state::content::{blobs, pages};
-use crate::state::dir_delta::DirDelta;
 use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, checksum, entries};
+use crate::state::write_batch::usage::Scope;
+use crate::state::{changelog, entries};
+use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{
     ChangedRanges, Content, DfsPath, ErasedVersions, FileId, FileInfo, FileVersion, Generation,
@@ -49,21 +51,24 @@ pub(crate) fn update(
     entries::set(batch, stamp, location, Some(found), Some(entry))
 }
 
-/// Repeats under a file's other names a change of its old versions, which no listing shows.
+/// Stores a change of a file's old versions, which no listing shows, under all its names. `raw` is the
+/// stored entry with this key.
 pub(crate) fn update_unlogged(
     batch: &mut WriteBatch<'_>,
-    dir: Inode,
-    name: &Name,
+    scope: Scope<'_>,
+    key: Bytes,
+    raw: &Bytes,
     entry: &Entry,
 ) -> Result<()> {
     if !entry.is_linked() {
-        return Ok(());
+        return entries::replace_unlogged(batch, scope, key, raw, entry);
     }
-    for (name, entry) in entry.for_names(all_names(batch, dir, name, entry)?) {
+    let dir = keys::inode_of(&key)?;
+    for (name, entry) in entry.for_names(all_names(batch, dir, &keys::name_of(&key)?, entry)?) {
         let key = keys::entry(dir, &name);
-        let old = batch.get(&key)?;
-        let hash = checksum::replace(batch, key, old.as_ref(), Some(encode(&entry)))?;
-        checksum::propagate(batch, dir, DirDelta::checksum(hash))?;
+        if let Some(raw) = batch.get(&key)? {
+            entries::replace_unlogged(batch, scope, key, &raw, &entry)?;
+        }
     }
     Ok(())
 }
@@ -229,6 +234,7 @@ fn copy_of(batch: &mut WriteBatch<'_>, source: &FileInfo) -> StepResult<Entry> {
     fields.take::<ErasedVersions>();
     fields.take::<Generation>();
     fields.take::<RewriteInfo>();
+    fields.take::<VersionBytes>();
     fields.take::<VersionHistory>();
     if let Some(id) = &mut file.attrs.xattrs {
         *id = blobs::add(batch, blobs::get(batch, *id)?)?;

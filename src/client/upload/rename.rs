@@ -24,6 +24,8 @@ use futures::future::{BoxFuture, try_join};
 
 /// Attempts of one move. Each further one needs another writer to have changed one of its names.
 const ATTEMPTS_MAX: u32 = 16;
+/// A source in a versioned tree stays as an old version, so its removal makes no room.
+const QUOTA_HINT: &str = "this move makes a copy; erase files or old versions, or ask an administrator to raise the quota";
 
 /// A rename that a shard has rejected with `VersioningReason::MustCopy`.
 #[derive(Clone, Copy, Debug)]
@@ -105,7 +107,10 @@ impl<'a> Fs<'a> {
                 match rename.attempt(&writer).await {
                     Err(error) if attempts_left > 0 && rename.is_outdated(&error) => {}
                     // An earlier run may have been executed since the lookup, and be the cause.
-                    Err(error) if !is_transient(&error) => {
+                    Err(mut error) if !is_transient(&error) => {
+                        if error.exceeds_quota() {
+                            error.hint = Some(QUOTA_HINT.into());
+                        }
                         return rename.earlier_result(&writer).await?.ok_or(error);
                     }
                     moved => return moved,

@@ -36,9 +36,11 @@ dfs quota rm /projects/atlas";
 
 /// Limit the size and the entries of directories and users
 ///
-/// A quota counts entries and the sizes of current versions, as `dfs du` does. Old versions, the
-/// trash and snapshots do not count. It is exact within one shard. Several shards together can
-/// exceed it by five seconds of writes, and their usage is shown with a ~.
+/// A quota counts entries, and as SIZE the CURRENT files, the old VERSIONS in versioned trees, and
+/// unfinished UPLOADS. HISTORY is the trash and the other old versions. It makes no write fail, but
+/// beyond the quota's size once more, the oldest that a writer has displaced goes. A quota is exact
+/// within one shard. Several shards together can exceed it by five seconds of writes, and their usage
+/// is shown with a ~.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]

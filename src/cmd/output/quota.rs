@@ -10,7 +10,17 @@ pub fn render_quotas(quotas: &[QuotaInfo]) -> String {
     if quotas.is_empty() {
         return "no quotas\n".to_owned();
     }
-    let mut table = Table::new(&["QUOTA", "SIZE", "MAX SIZE", "ENTRIES", "MAX ENTRIES"]);
+    let mut table = Table::new(&[
+        "QUOTA",
+        "SIZE",
+        "MAX SIZE",
+        "ENTRIES",
+        "MAX ENTRIES",
+        "CURRENT",
+        "VERSIONS",
+        "UPLOADS",
+        "HISTORY",
+    ]);
     for quota in quotas {
         let mark = if quota.is_exact { "" } else { "~" };
         let mut cells = vec![name_of(&quota.subject)];
@@ -22,6 +32,8 @@ pub fn render_quotas(quotas: &[QuotaInfo]) -> String {
             cells.push(format!("{mark}{}", text(quota.usage.shown(unit))));
             cells.push(quota.limits.limit(unit).map_or("none".to_owned(), text));
         }
+        let parts = quota.usage.parts();
+        cells.extend([parts.current, parts.versions, parts.uploads, parts.history].map(human_size));
         table.row(cells);
     }
     table.to_string()

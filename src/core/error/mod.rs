@@ -16,6 +16,7 @@
 mod access;
 mod classify;
 mod code;
+mod quota;
 mod reason;
 mod report;
 mod unsupported;

@@ -1,12 +1,13 @@
 //! The message and the hint for each [`Reason`]. Nothing depends on these texts.
 
+use crate::error::quota;
 use crate::error::reason::{Invalid, Reason};
 use crate::error::report::Error;
 use crate::limits::{
     ATOMIC_BATCH_SHARDS_MAX, DEPTH_MAX, LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN, LINK_TARGET_BYTES_MAX,
     REQUEST_TOKENS_MAX, REQUEST_WORK_MAX, XATTR_NAME_BYTES_MAX, XATTRS_BYTES_MAX,
 };
-use crate::values::{GroupId, NodeId, QuotaExcess, QuotaHolder};
+use crate::values::{GroupId, NodeId};
 
 /// Nodes that a message names; further ones are only counted.
 const NODES_NAMED_MAX: usize = 8;
@@ -85,16 +86,6 @@ fn ancestor(path: Option<&str>, depth: u16) -> String {
     }
 }
 
-fn quota_message(excess: QuotaExcess, path: Option<&str>) -> String {
-    let holder = match excess.holder {
-        QuotaHolder::Dir { depth } => format!("the directory {}", ancestor(path, depth)),
-        QuotaHolder::User(uid) => format!("the user with uid {uid}"),
-    };
-    let QuotaExcess { limit, used, .. } = excess;
-    let unit = excess.unit.as_str();
-    format!("it would exceed the quota of {holder} ({used} of {limit} {unit} are used)")
-}
-
 fn message(reason: Reason, path: Option<&str>) -> String {
     use Reason as R;
     let text = match reason {
@@ -168,7 +159,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::OnlyAdminSetsRedundancy => {
             "only an administrator may set or reset the redundancy of a directory"
         }
-        R::QuotaExceeded(excess) => return quota_message(excess, path),
+        R::QuotaExceeded(excess) => return quota::message(excess, |at| ancestor(path, at)),
         R::OnlyAdminSetsQuota => "only an administrator may change a quota",
         R::OnlyOwnerRewrites => {
             "only an administrator may rewrite a set-id file, or a file of another user"
@@ -476,7 +467,7 @@ fn hint(reason: Reason) -> Option<String> {
         }
         R::OnlyOwnerSnapshots => "ask its owner or an administrator",
         R::AdminsSnapshot | R::OnlyAdminSetsQuota => "ask an administrator",
-        R::QuotaExceeded(_) => "remove files, or ask an administrator to raise the quota",
+        R::QuotaExceeded(excess) => quota::hint(excess),
         R::MirrorBase => "use --force if the mirror is no longer used",
         R::NoSuchSchedule => "`dfs snapshot schedule ls` shows the schedules",
         R::TooManySchedules { .. } => "remove one with `dfs snapshot schedule rm`",

@@ -52,7 +52,9 @@ pub use key_action::KeyAction;
 pub use levels::{Ack, ReadLevel, ShardIndex};
 pub use policy::{Ceilings, Compression, OverwriteRule, Policy, Settings};
 pub use policy_action::PolicyAction;
-pub use quota::{Quota, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, QuotaUnit, Usage};
+pub use quota::{
+    Quota, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, QuotaUnit, Usage, UsageParts,
+};
 pub use redundancy::Redundancy;
 pub use time::Timestamp;
 pub use versioning::{

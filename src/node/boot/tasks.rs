@@ -11,7 +11,7 @@ use crate::cluster::discovery::RootViewWorker;
 use crate::cluster::faults::links::LinkWorker;
 use crate::cluster::faults::probe::ProbeWorker;
 use crate::cluster::faults::reachability::ReachabilityWorker;
-use crate::cluster::quotas::{OwnerCountWorker, UsageWorker};
+use crate::cluster::quotas::{HistoryWorker, OwnerCountWorker, UsageWorker};
 use crate::meta::buckets::{BucketMonitor, BucketWorker};
 use crate::meta::locks::wait::LockWaiterWorker;
 use crate::meta::maintenance::MaintenanceWorker;
@@ -89,6 +89,7 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn::<SnapshotWorker>(spawn, &node.coordinator);
     runner.spawn::<UsageWorker>(spawn, &node.cluster);
     runner.spawn::<OwnerCountWorker>(spawn, &node.cluster);
+    runner.spawn::<HistoryWorker>(spawn, &node.cluster);
     runner.spawn::<RotationWorker>(spawn, &node.auth);
     let buckets = Arc::new(BucketMonitor {
         meta: node.meta.clone(),

@@ -1,5 +1,6 @@
-//! Exchanges the usage of quotas through the root leader, has shards log it before they write, and
-//! counts their owners. `docs/design/metadata/quotas.md` describes the design.
+//! Exchanges the usage of quotas through the root leader, has shards log it before they write,
+//! counts their owners, and evicts their automatic history.
+//! `docs/design/metadata/quotas.md` describes the design.
 
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
 use crate::cluster::usage::cache::UsageCache;
@@ -16,6 +17,7 @@ use dfs_shard::quotas::{self, DirUsage};
 use dfs_shard::schema::command::{MaintenanceTask, Principal};
 use dfs_shard::schema::quotas::QuotaTask;
 use parking_lot::MutexGuard;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +30,8 @@ const ROUND_PAUSE_MIN: Duration = Duration::from_millis(20);
 const ROUND_EXCHANGES_MAX: usize = 4;
 /// How long a query waits for fresh figures. `df` must work without the root group.
 const REFRESH_WAIT_MAX: Duration = Duration::from_millis(500);
+/// Reading the history of a shard takes at most one part in this many of the time.
+const REVIEW_TIME_DIVISOR: u32 = 32;
 
 /// Reports the usage of this node's shards, and fetches the totals.
 #[derive(Default)]
@@ -90,6 +94,38 @@ impl Worker for OwnerCountWorker {
     }
 }
 
+/// Measures the automatic history of the shards that have quotas and have changed, and evicts what
+/// exceeds an allowance.
+#[derive(Default)]
+pub(crate) struct HistoryWorker {
+    reviews: BTreeMap<GroupId, LastReview>,
+}
+
+#[derive(Default)]
+struct LastReview {
+    /// The applied index before it, and whether users had quotas.
+    seen: Option<(u64, bool)>,
+    next_at: Duration,
+}
+
+impl Worker for HistoryWorker {
+    type Component = Cluster;
+    const NAME: &'static str = "quota history";
+
+    async fn wait(&mut self, cluster: &Arc<Cluster>) {
+        cluster.usage.review_wanted.notified().await;
+    }
+
+    async fn work(&mut self, cluster: &Arc<Cluster>, errors: &Errors) {
+        let shards = cluster.usage_cache().shards_to_review();
+        self.reviews.retain(|shard, _| shards.contains(shard));
+        for shard in shards {
+            let last = self.reviews.entry(shard).or_default();
+            note_failure(cluster.review_history(shard, last).await, errors);
+        }
+    }
+}
+
 /// Records a failure, unless it only means that some group has no leader.
 fn note_failure(result: Result<()>, errors: &Errors) {
     if let Err(error) = result {
@@ -141,6 +177,9 @@ impl Cluster {
         }
         if !self.usage_cache().uncounted_shards().is_empty() {
             self.usage.count_wanted.notify_one();
+        }
+        if !self.usage_cache().shards_to_review().is_empty() {
+            self.usage.review_wanted.notify_one();
         }
     }
 
@@ -198,6 +237,31 @@ impl Cluster {
         Ok(())
     }
 
+    async fn review_history(self: &Arc<Self>, shard: GroupId, last: &mut LastReview) -> Result<()> {
+        if !self.replicas.leads(shard) {
+            return Ok(());
+        }
+        let shard = self.replicas.shard(shard)?;
+        let throttle = self.scan_throttle();
+        let began = throttle.now();
+        let has_user_quotas = self.has_user_quotas();
+        let seen = Some((shard.raft.applied(), has_user_quotas));
+        if last.seen == seen || began < last.next_at {
+            return Ok(());
+        }
+        let machine = shard.machine.clone();
+        let review = move || quotas::review_history(&machine.view()?, has_user_quotas);
+        let tasks = self.env.run_blocking(review).await;
+        let took = throttle.now().saturating_sub(began);
+        last.next_at = began + ROUND_INTERVAL.max(REVIEW_TIME_DIVISOR * took);
+        for task in tasks.map_err(|error| shard.handle_read_error(error))? {
+            while shard.proposer.propose_maintenance(task.clone()).await?.more {}
+        }
+        last.seen = seen;
+        throttle.pause(began).await;
+        Ok(())
+    }
+
     /// Has a shard that this node leads log the limits and the usage elsewhere that have changed,
     /// before a user's operations. So an idle shard logs nothing, and no write waits for another group.
     ///
@@ -216,7 +280,7 @@ impl Cluster {
                 shard.id,
                 ops.iter()
                     .filter_map(|op| op.facts().new_owner)
-                    .chain([user.uid]),
+                    .chain([user.uid, user.author()]),
             )
         };
         if updates().is_empty() {

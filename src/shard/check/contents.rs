@@ -8,6 +8,7 @@ use crate::check::Check;
 use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{OldVersion, Page, PageIndex, Released, Upload, encode};
+use crate::schema::usage::VersionBytes;
 use crate::schema::versioning::is_locked_at;
 use crate::state::content::pages;
 use crate::state::versions;
@@ -21,14 +22,15 @@ use std::collections::HashSet;
 use std::fmt::Display;
 
 impl Check<'_> {
-    /// Checks all versions of a file that is reachable from the root.
+    /// Checks all versions of a file that is reachable from the root. Returns the sums of the old ones.
     pub(super) fn file(
         &mut self,
         inode: Inode,
         old_versions: u32,
         file: &FileInfo,
         in_trash: bool,
-    ) -> Result<()> {
+    ) -> Result<VersionBytes> {
+        let mut sums = VersionBytes::default();
         self.id_in_use(inode.0);
         self.version(inode, file, None)?;
         self.object_lock(inode, file, in_trash);
@@ -36,7 +38,7 @@ impl Check<'_> {
             self.problem(format!(
                 "file {inode} counts more old versions than it has had"
             ));
-            return Ok(());
+            return Ok(sums);
         }
         let mut next = None;
         for number in versions::numbers(old_versions, file).rev() {
@@ -53,9 +55,20 @@ impl Check<'_> {
             }
             self.version(inode, &old.file, Some(next.as_ref().unwrap_or(file)))?;
             self.object_lock(inode, &old.file, in_trash);
+            sums.add(&old);
             next = Some(old.file);
         }
-        Ok(())
+        Ok(sums)
+    }
+
+    /// Checks the sums that a file stores for quotas, if it has any.
+    pub(super) fn version_bytes(&mut self, inode: Inode, file: &FileInfo, found: &VersionBytes) {
+        let stored = file.attrs.extensions.get::<VersionBytes>();
+        if stored.is_some_and(|stored| stored != *found) {
+            self.problem(format!(
+                "file {inode} has the wrong totals for its old versions"
+            ));
+        }
     }
 
     /// Reports a locked version that a purge would erase.

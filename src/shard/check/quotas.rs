@@ -40,7 +40,7 @@ impl Check<'_> {
         for (owner, lacking) in differences(batch)? {
             sum += lacking;
             if counts.is_exact() {
-                let Usage { bytes, entries } = lacking;
+                let Usage { bytes, entries, .. } = lacking;
                 self.problem(format!(
                     "the usage of uid {owner} lacks {bytes} bytes and {entries} entries"
                 ));

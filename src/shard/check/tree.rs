@@ -12,7 +12,7 @@ use crate::state::dir_delta::{DirDelta, attrs_hash, newest_of};
 use crate::state::subtree::{DIR_ROWS, DirRow};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{GroupId, Inode, Name};
+use dfs_core::types::{GroupId, Inode, Kind, Name};
 use dfs_store::record::record_hash;
 
 /// Number of subdirectories of one directory that are read ahead before the walk descends. Each
@@ -164,9 +164,7 @@ impl Check<'_> {
             }
             Ok((name, DirRow::Upload(upload))) => {
                 self.upload(dir.inode, &name, key, &upload)?;
-                let mut added = DirDelta::default();
-                added.stats.uploads = 1;
-                added
+                DirDelta::of_upload(&upload)
             }
             Err(error) => {
                 let at = dir.inode;
@@ -218,7 +216,15 @@ impl Check<'_> {
                 }
                 if entry.owns_records() {
                     self.report.versions += if live { u64::from(*old_versions) } else { 0 };
-                    self.file(*inode, *old_versions, file, place == Place::Trash)?;
+                    let sums = self.file(*inode, *old_versions, file, place == Place::Trash)?;
+                    // An import or a purge may have only some of the versions.
+                    if live
+                        || dir.place == Place::Live
+                            && place == Place::Hidden
+                            && file.kind() == Kind::DeleteMarker
+                    {
+                        self.version_bytes(*inode, file, &sums);
+                    }
                 }
             }
             Entry::Junction { shard, .. } => self.junction(dir.inode, *shard)?,

@@ -89,7 +89,7 @@ impl<'a> Guard<'a> {
                     for row in search.overlapping(batch, &path, Depth::Entry)? {
                         if self.is_own(&row) {
                             self.own.insert(row.lease.fence, row);
-                        } else if can_reach(batch, self.user, &row)? {
+                        } else if !is_stage(op) && can_reach(batch, self.user, &row)? {
                             self.block(&mut blockers, &row, &path, DelegationMode::Write);
                         }
                     }
@@ -163,6 +163,11 @@ fn outdates_survey(op: &Op, row: &Delegation) -> bool {
         || facts.role.moves_subtree() && crosses_boundary
 }
 
+/// Returns whether an operation depends on no entry, but uses the quotas that its sender's queue needs.
+fn is_stage(op: &Op) -> bool {
+    matches!(op, Op::Stage { .. })
+}
+
 /// Returns the paths on whose entries the result of an operation depends.
 fn paths_of(batch: &mut WriteBatch<'_>, op: &Op) -> Result<Vec<String>> {
     let facts = op.facts();
@@ -171,7 +176,7 @@ fn paths_of(batch: &mut WriteBatch<'_>, op: &Op) -> Result<Vec<String>> {
     }
     let mut paths = Vec::from_iter(facts.paths().map(|path| path.as_str().to_owned()));
     if let Some(Address::Entry(entry)) = facts.address
-        && facts.role != PathRole::Unchanged
+        && (facts.role != PathRole::Unchanged || is_stage(op))
     {
         let prefix = batch.prefix()?;
         let location = batch.attempt(|batch| resolve::target_entry(batch, entry))?;

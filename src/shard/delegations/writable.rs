@@ -17,6 +17,7 @@ use dfs_proto::delegation::Declined;
 const QUOTA_MARGIN: Usage = Usage {
     bytes: 16 << 20,
     entries: 2_048,
+    ..Usage::ZERO
 };
 /// Entries that a grant reads to find the policies and quotas below its directory: a few milliseconds.
 const ENTRIES_READ_MAX: usize = 16_384;

@@ -11,11 +11,13 @@ use crate::schema::keys;
 use crate::schema::leases::LeaseRow;
 use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{Deleted, Entry, Upload, decode, encode};
+use crate::schema::usage::VersionBytes;
 use crate::schema::versioning::is_marker_key;
 use crate::state::dir_delta::DirDelta;
 use crate::state::resolve;
 use crate::state::subtree::DirRow;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::Scope;
 use crate::state::{checksum, leases, versions};
 use crate::versioning::object_lock;
 use bytes::Bytes;
@@ -41,12 +43,12 @@ pub(crate) fn drop_uploads(
         };
         let row: Upload = decode(&raw)?;
         if row.expires <= batch.header().time {
-            let stats_until = resolve::removed_ancestor(batch, keys::inode_of(key)?)?;
+            let scope = resolve::scope_of(batch, keys::inode_of(key)?)?;
             if let Some((rows, _, None)) = MultipartKeys::parse(key) {
-                budget.take(multipart::release_parts(batch, &rows, stats_until)? as u64);
+                budget.take(multipart::release_parts(batch, &rows, scope)? as u64);
             }
             let key = key.clone();
-            uploads::release(batch, StoredUpload { key, raw, row }, stats_until)?;
+            uploads::release(batch, StoredUpload { key, raw, row }, scope)?;
             budget.take(1);
         }
     }
@@ -89,7 +91,8 @@ pub(crate) fn drop_versions(
 }
 
 /// Drops at most `limit` versions of a visible file, and returns their number. No listing shows old
-/// versions, so the directory keeps its version and there is no change row.
+/// versions, so the directory keeps its version and there is no change row. A file whose
+/// versions predate its versioned tree gets their sums instead, which counts as one.
 fn apply_retention(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name, limit: u32) -> Result<u32> {
     let key = keys::entry(dir, name);
     let Some(raw) = changeable_row(batch, keys::ENTRIES, &key)? else {
@@ -116,10 +119,15 @@ fn apply_retention(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name, limit: u
         *old_versions -= 1;
         dropped += 1;
     }
+    if settings.versioning.is_none() {
+        file.attrs.extensions.take::<VersionBytes>();
+    } else if *old_versions > 0 && !file.attrs.extensions.contains::<VersionBytes>() {
+        let sums = versions::version_bytes(batch, *inode, *old_versions, file)?;
+        file.attrs.extensions.set(&sums);
+        dropped = 1;
+    }
     if dropped > 0 {
-        let hash = checksum::replace(batch, key, Some(&raw), Some(encode(&entry)))?;
-        checksum::propagate(batch, dir, DirDelta::checksum(hash))?;
-        links::update_unlogged(batch, dir, name, &entry)?;
+        links::update_unlogged(batch, Scope::Live(&resolved.quotas), key, &raw, &entry)?;
     }
     Ok(dropped)
 }

@@ -5,9 +5,11 @@
 //! - `expire`: drops expired uploads and old versions.
 //! - `purge`: drops deleted files and trees once they leave the trash.
 //! - `released`: drops the pages that those two have released, with their references.
+//! - `evict`: drops the trash and old versions that exceed a writer's allowance.
 //! - `history`: frees what only removed snapshots needed.
 //! - `task`: what they have in common.
 
+pub(crate) mod evict;
 pub(crate) mod expire;
 pub(crate) mod history;
 pub(crate) mod purge;

@@ -21,6 +21,7 @@ use crate::state::snapshots::retained;
 use crate::state::subtree::{DIR_ROWS, DirRow};
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::Scope;
 use crate::state::{checksum, entries, leases, resolve, versions};
 use crate::versioning::markers;
 use bytes::Bytes;
@@ -53,7 +54,11 @@ pub(crate) fn purge(
 
 /// Returns a deletion if it is due. With `now`, makes it due first, unless it is hidden or a
 /// marker row.
-fn take_due(batch: &mut WriteBatch<'_>, key: &Bytes, now: bool) -> Result<Option<StoredDeletion>> {
+pub(super) fn take_due(
+    batch: &mut WriteBatch<'_>,
+    key: &Bytes,
+    now: bool,
+) -> Result<Option<StoredDeletion>> {
     let Some(mut raw) = changeable_row(batch, keys::DELETED, key)? else {
         return Ok(None);
     };
@@ -191,7 +196,11 @@ fn purge_tree(
                 })));
             }
             DirRow::Upload(row) => {
-                uploads::release(batch, StoredUpload { key, raw, row }, Some(stats_until))?;
+                uploads::release(
+                    batch,
+                    StoredUpload { key, raw, row },
+                    Scope::Removed(stats_until),
+                )?;
                 budget.take(1);
             }
         }
@@ -244,8 +253,8 @@ fn drop_leaf(batch: &mut WriteBatch<'_>, link: &ParentRow, removed: ShardTime) -
     leases::purge(batch, link.entry(), link.stats_until())?;
     match link {
         ParentRow::Deleted(marker) if marker.row.is_marker() => {
-            let stats_until = resolve::removed_ancestor(batch, keys::inode_of(&marker.key)?)?;
-            markers::take(batch, marker, stats_until)?;
+            let scope = resolve::scope_of(batch, keys::inode_of(&marker.key)?)?;
+            markers::take(batch, marker, scope)?;
         }
         ParentRow::Deleted(deletion) => trash::take(batch, deletion)?,
         ParentRow::Entry {

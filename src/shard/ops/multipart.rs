@@ -9,9 +9,8 @@ use crate::ops::uploads::{self, StoredUpload};
 use crate::ops::writable::{self, WriteRequest};
 use crate::ops::write::{self, NewObject};
 use crate::ops::{access, objects};
-use crate::quotas::enforce::{ensure_upload_fits, may_limit};
+use crate::quotas::enforce::ensure_upload_fits;
 use crate::schema::multipart::{MultipartKeys, PartDetails, UploadDetails};
-use crate::schema::quotas::PartBytes;
 use crate::schema::records::{Upload, decode};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
@@ -19,14 +18,15 @@ use crate::state::content::draft::{ContentWriter, Draft, Packing};
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::tags;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::Scope;
 use bytes::Bytes;
 use dfs_access::policy::Fact;
 use dfs_access::{Action, Details, Subject};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::limits::{MULTIPART_TTL_MS, PART_CHECKSUM_BYTES_MAX, PARTS_MAX};
 use dfs_core::types::{
-    ETag, Extension, Extensions, Inode, MultipartUpload, Precondition, S3Checksum, ShardTime,
-    UploadId, Xattrs,
+    ETag, Extension, Extensions, MultipartUpload, Precondition, S3Checksum, ShardTime, UploadId,
+    Xattrs,
 };
 use dfs_proto::{
     Completion, Data, Effect, MultipartOp, MultipartStep, NewLock, OpOutput, PartDigests,
@@ -59,7 +59,7 @@ pub(crate) fn apply(
         } => create(batch, caller, op, *bucket_depth, xattrs)?,
         MultipartStep::ReservePart { reservation } => {
             let found = find(batch, caller, op)?;
-            extend(batch, found.stored)?;
+            extend(batch, &found.location, found.stored)?;
             return uploads::reserve_at(batch, caller, &found.location, *reservation);
         }
         MultipartStep::PutPart {
@@ -67,9 +67,9 @@ pub(crate) fn apply(
             data,
             digests,
         } => {
-            let mut found = find(batch, caller, op)?;
-            put_part(batch, caller, &mut found, *number, data, digests)?;
-            extend(batch, found.stored)?;
+            let found = find(batch, caller, op)?;
+            put_part(batch, caller, &found, *number, data, digests)?;
+            extend(batch, &found.location, found.stored)?;
         }
         MultipartStep::Complete(completion, lock) => {
             let found = find(batch, caller, op)?;
@@ -77,9 +77,9 @@ pub(crate) fn apply(
         }
         MultipartStep::Abort => {
             let found = find(batch, caller, op)?;
-            let parts = release_parts(batch, &found.keys, None)?;
+            let parts = release_parts(batch, &found.keys, found.location.scope())?;
             batch.charge_extents(parts * EXTENTS_PER_PART)?;
-            uploads::release(batch, found.stored, None)?;
+            uploads::release(batch, found.stored, found.location.scope())?;
         }
     }
     let etag = ETag::default();
@@ -87,15 +87,14 @@ pub(crate) fn apply(
     Ok(OpOutput { etag, effect })
 }
 
-/// Drops all parts of an upload and releases their pages. Returns their number. `stats_until` is as
-/// for [`uploads::release`].
+/// Drops all parts of an upload and releases their pages. Returns their number.
 pub(crate) fn release_parts(
     batch: &mut WriteBatch<'_>,
     keys: &MultipartKeys,
-    stats_until: Option<Inode>,
+    scope: Scope<'_>,
 ) -> Result<usize> {
     let parts = parts(batch, keys)?;
-    uploads::remove_rows(batch, &parts, stats_until)?;
+    uploads::remove_rows(batch, &parts, scope)?;
     for part in &parts {
         uploads::release_pages(batch, &part.row)?;
     }
@@ -137,13 +136,19 @@ fn create(
             xattrs: xattrs.clone(),
         }),
     };
-    Ok(uploads::set_row(batch, key, None, Some(&row), None)?)
+    Ok(uploads::set_row(
+        batch,
+        key,
+        None,
+        Some(&row),
+        location.scope(),
+    )?)
 }
 
 fn put_part(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    found: &mut UsableUpload,
+    found: &UsableUpload,
     number: u16,
     data: &Data,
     digests: &PartDigests,
@@ -166,18 +171,12 @@ fn put_part(
     };
     let key = found.keys.part(number);
     let replaced = get(batch, key.clone())?;
-    if may_limit(batch, &found.location) {
-        let fields = &mut found.stored.row.extensions;
-        let PartBytes(before) = fields.get().unwrap_or_default();
-        let others = before.saturating_sub(replaced.as_ref().map_or(0, |part| part.row.size));
-        let size = others.saturating_add(row.size);
-        fields.set(&PartBytes(size));
-        ensure_upload_fits(batch, caller, &found.location, size)?;
-    }
+    let scope = found.location.scope();
     if let Some(replaced) = replaced {
-        uploads::release(batch, replaced, None)?;
+        uploads::release(batch, replaced, scope)?;
     }
-    Ok(uploads::set_row(batch, key, None, Some(&row), None)?)
+    ensure_upload_fits(batch, caller, &found.location, &key, Some(row.size))?;
+    Ok(uploads::set_row(batch, key, None, Some(&row), scope)?)
 }
 
 fn complete(
@@ -208,11 +207,11 @@ fn complete(
     let output = write::write_object(
         batch,
         caller,
-        found.location,
+        found.location.clone(),
         object,
-        |batch, records, _| join_parts(batch, records, &found.keys, named),
+        |batch, records, location| join_parts(batch, records, location.scope(), &found.keys, named),
     )?;
-    uploads::release(batch, found.stored, None)?;
+    uploads::release(batch, found.stored, found.location.scope())?;
     Ok(output)
 }
 
@@ -220,12 +219,13 @@ fn complete(
 fn join_parts(
     batch: &mut WriteBatch<'_>,
     records: &mut ContentWriter,
+    scope: Scope<'_>,
     keys: &MultipartKeys,
     named: &[(u16, [u8; 16])],
 ) -> StepResult<Draft> {
     let parts = parts(batch, keys)?;
     batch.charge_extents(parts.len() * EXTENTS_PER_PART)?;
-    uploads::remove_rows(batch, &parts, None)?;
+    uploads::remove_rows(batch, &parts, scope)?;
     let pages = parts.iter().filter_map(|part| part.row.pages);
     let is_packed = pages.map(|pages| pages.chunks().max(1)).sum::<u64>() <= PACKED_CHUNKS_MAX;
     let mut draft = Draft::default();
@@ -305,12 +305,22 @@ fn find(
 }
 
 /// Restarts the idle time of an upload.
-fn extend(batch: &mut WriteBatch<'_>, stored: StoredUpload) -> Result<()> {
+fn extend(
+    batch: &mut WriteBatch<'_>,
+    location: &EntryLocation,
+    stored: StoredUpload,
+) -> Result<()> {
     let row = Upload {
         expires: batch.header().time.plus_ms(MULTIPART_TTL_MS),
         ..stored.row
     };
-    uploads::set_row(batch, stored.key, Some(&stored.raw), Some(&row), None)
+    uploads::set_row(
+        batch,
+        stored.key,
+        Some(&stored.raw),
+        Some(&row),
+        location.scope(),
+    )
 }
 
 fn get(batch: &WriteBatch<'_>, key: Bytes) -> Result<Option<StoredUpload>> {

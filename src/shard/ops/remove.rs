@@ -112,7 +112,7 @@ fn purge_marker(
         entry,
         Effect::Removed { trash_ms: 0 },
     )?;
-    markers::take(batch, &marker, None)?;
+    markers::take(batch, &marker, location.scope())?;
     trash::discard(batch, location, marker.row.entry, caller.user.author(), 0)?;
     Ok(output)
 }

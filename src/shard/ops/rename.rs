@@ -13,6 +13,7 @@ use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::settings;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::Direction;
 use crate::state::{entries, junctions};
 use crate::versioning::renames::RenameCheck;
 use dfs_core::error::{Reason, Result};
@@ -129,7 +130,11 @@ fn move_entry(
             link(batch, stamp, &source, None, &other.entry)?;
             links::after_rename(batch, caller, &source, &other.entry)?;
         }
-        Some(replaced) => remove::discard_replaced(batch, caller, &target, replaced.entry)?,
+        Some(replaced) => {
+            // A directory without entries may have uploads.
+            batch.count_below(Some(&replaced.entry), Direction::Out)?;
+            remove::discard_replaced(batch, caller, &target, replaced.entry)?;
+        }
     }
     Ok(links::after_rename(batch, caller, &target, &moved.entry)?)
 }

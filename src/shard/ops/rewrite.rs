@@ -5,7 +5,7 @@
 
 use crate::links;
 use crate::ops::{access, write};
-use crate::schema::records::{Entry, LoggedChange, OldVersion};
+use crate::schema::records::{Displaced, Entry, LoggedChange, OldVersion};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::content::draft::{ContentWriter, Packing};
@@ -60,6 +60,7 @@ pub(crate) fn rewrite(
         file: current.clone(),
         superseded: batch.header().time,
         unseen: false,
+        displaced: Displaced::default(),
     };
     versions::pass_on_gaps(*old_versions, &mut replaced.file, &mut file);
     versions::put_old(batch, *inode, &replaced);

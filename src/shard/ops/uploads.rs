@@ -18,10 +18,11 @@ use crate::state::dir_delta::DirDelta;
 use crate::state::permission;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::{Direction, Scope};
 use bytes::Bytes;
 use dfs_access::{Action, Details, Rule, Subject};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{DfsPath, ETag, Extensions, Extent, Inode, Precondition, UploadId};
+use dfs_core::types::{ChargedTo, DfsPath, ETag, Extensions, Extent, Precondition, UploadId};
 use dfs_proto::{Effect, OpOutput, Origin, Staged, UploadRef};
 
 /// A decoded upload with its key and stored bytes.
@@ -64,10 +65,13 @@ pub(crate) fn reserve_at(
             extensions: Extensions::default(),
         },
     };
-    let row = renewed(row, batch.header(), settings.upload_ttl_ms);
+    let mut row = renewed(row, batch.header(), settings.upload_ttl_ms);
+    if stored.is_none() && caller.user.author() != row.user {
+        row.extensions.set(&ChargedTo(caller.user.author()));
+    }
     let key = keys::upload(location.parent, &location.name, id);
     let old = stored.as_ref().map(|stored| &stored.raw);
-    set_row(batch, key, old, Some(&row), None)?;
+    set_row(batch, key, old, Some(&row), location.scope())?;
     let header = batch.header();
     let effect = Effect::Reserved {
         dir: location.parent,
@@ -98,16 +102,21 @@ pub(crate) fn stage(
     draft.write(batch, offset, Draft::requested(extents, caller.user.uid)?)?;
     // Without extents, the offset announces the size that the upload will reach.
     let size = draft.size().max(offset);
-    if size > stored.row.size {
-        ensure_upload_fits(batch, caller, &location, size)?;
-    }
+    let larger = (size > stored.row.size).then_some(size);
+    ensure_upload_fits(batch, caller, &location, &stored.key, larger)?;
     let row = Upload {
         size: draft.size(),
         pages: records.store_pages(batch, draft, Packing::Full)?,
         ..stored.row
     };
     let row = renewed(row, batch.header(), location.settings().upload_ttl_ms);
-    set_row(batch, stored.key, Some(&stored.raw), Some(&row), None)?;
+    set_row(
+        batch,
+        stored.key,
+        Some(&stored.raw),
+        Some(&row),
+        location.scope(),
+    )?;
     Ok(output(Effect::Unchanged))
 }
 
@@ -133,7 +142,7 @@ pub(crate) fn abort(
         permission::enforce(caller, verdict)?;
     }
     if let Some(stored) = find(batch, caller, &location, upload.id)? {
-        release(batch, stored, None)?;
+        release(batch, stored, location.scope())?;
     }
     Ok(output(Effect::Unchanged))
 }
@@ -152,19 +161,18 @@ pub(crate) fn consume(
     if last_gap.and_then(|gap| gap.checked_add(holes)) != Some(staged.hole_bytes) {
         return reject(Reason::UploadIncomplete);
     }
-    set_row(batch, stored.key, Some(&stored.raw), None, None)?;
+    set_row(batch, stored.key, Some(&stored.raw), None, location.scope())?;
     Ok(stored.row)
 }
 
-/// Removes an upload and releases its pages. `stats_until` is the nearest directory above it that
-/// is in the trash, if any.
+/// Removes an upload and releases its pages.
 pub(crate) fn release(
     batch: &mut WriteBatch<'_>,
     stored: StoredUpload,
-    stats_until: Option<Inode>,
+    scope: Scope<'_>,
 ) -> Result<()> {
     release_pages(batch, &stored.row)?;
-    set_row(batch, stored.key, Some(&stored.raw), None, stats_until)
+    set_row(batch, stored.key, Some(&stored.raw), None, scope)
 }
 
 /// Releases the pages of an upload whose row is removed.
@@ -185,7 +193,7 @@ pub(crate) fn release_pages(batch: &mut WriteBatch<'_>, upload: &Upload) -> Resu
 pub(crate) fn remove_rows(
     batch: &mut WriteBatch<'_>,
     uploads: &[StoredUpload],
-    stats_until: Option<Inode>,
+    scope: Scope<'_>,
 ) -> Result<()> {
     let Some(first) = uploads.first() else {
         return Ok(());
@@ -194,9 +202,9 @@ pub(crate) fn remove_rows(
     for stored in uploads {
         let hash = checksum::replace(batch, stored.key.clone(), Some(&stored.raw), None)?;
         delta.checksum = delta.checksum.wrapping_add(hash);
+        delta = delta.plus(batch.count_upload(scope, &stored.row, Direction::Out)?);
     }
-    delta.stats.uploads = (uploads.len() as u64).wrapping_neg();
-    checksum::propagate_until(batch, keys::inode_of(&first.key)?, delta, stats_until)
+    batch.propagate_in(scope, keys::inode_of(&first.key)?, delta)
 }
 
 /// Looks up an upload, and rejects it if it is another user's.
@@ -224,15 +232,20 @@ pub(crate) fn set_row(
     key: Bytes,
     old: Option<&Bytes>,
     new: Option<&Upload>,
-    stats_until: Option<Inode>,
+    scope: Scope<'_>,
 ) -> Result<()> {
     let dir = keys::inode_of(&key)?;
     if old.is_none() {
         batch.raise_reach(dir, Reach::default().behind(&keys::name_of(&key)?))?;
     }
     let mut delta = DirDelta::checksum(checksum::replace(batch, key, old, new.map(encode))?);
-    delta.stats.uploads = u64::from(new.is_some()).wrapping_sub(old.is_some().into());
-    checksum::propagate_until(batch, dir, delta, stats_until)
+    if let Some(old) = old {
+        delta = delta.plus(batch.count_upload(scope, &decode(old)?, Direction::Out)?);
+    }
+    if let Some(new) = new {
+        delta = delta.plus(batch.count_upload(scope, new, Direction::In)?);
+    }
+    batch.propagate_in(scope, dir, delta)
 }
 
 fn output(effect: Effect) -> OpOutput {

@@ -6,6 +6,7 @@ use crate::links;
 use crate::ops::attrs::change_file;
 use crate::ops::writable::{self, Grant, WriteRequest};
 use crate::ops::{access, uploads};
+use crate::quotas::enforce::note_commit;
 use crate::schema::records::LoggedChange;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
@@ -34,6 +35,8 @@ enum NewContent {
         draft: Draft,
         packing: Packing,
         hash: Option<ChunkHash>,
+        /// See [`NewVersion::shared_bytes`].
+        shared_bytes: u64,
     },
     Special(Special),
 }
@@ -217,6 +220,7 @@ fn whole_content(
         draft,
         packing: Packing::Full,
         hash,
+        shared_bytes: 0,
     })
 }
 
@@ -293,11 +297,7 @@ impl Writer<'_> {
             }
             // `dispatch` passes it to `rewrite`.
             Body::Rewrite { .. } => reject(Reason::Invalid(Invalid::Payload)),
-            Body::Edit(edits) => Ok(NewContent::Regular {
-                draft: self.edit(batch, records, edits)?,
-                packing: Packing::of_edits(self.caller, self.current(), edits),
-                hash: None,
-            }),
+            Body::Edit(edits) => self.edit(batch, records, edits),
         }
     }
 
@@ -306,21 +306,31 @@ impl Writer<'_> {
         batch: &mut WriteBatch<'_>,
         records: &mut ContentWriter,
         edits: &[Edit],
-    ) -> StepResult<Draft> {
+    ) -> StepResult<NewContent> {
         let current = self.current().map(|file| draft::of_file(batch, file));
         let mut draft = current.transpose()?.unwrap_or_default();
+        let mut kept_size = draft.size();
+        let mut overwritten = 0_u64;
         for edit in edits {
             draft::charge_edit(batch, &draft)?;
             match edit {
                 Edit::Write { offset, data } => {
                     let data = self.data(batch, records, data)?;
+                    let overlap = data.size().min(kept_size.saturating_sub(*offset));
+                    overwritten = overwritten.saturating_add(overlap);
                     draft.write(batch, *offset, data)?;
                 }
                 Edit::Append(data) => draft.append(self.data(batch, records, data)?)?,
                 Edit::Truncate(size) => draft.resize(batch, *size)?,
             }
+            kept_size = kept_size.min(draft.size());
         }
-        Ok(draft)
+        Ok(NewContent::Regular {
+            draft,
+            packing: Packing::of_edits(self.caller, self.current(), edits),
+            hash: None,
+            shared_bytes: kept_size.saturating_sub(overwritten),
+        })
     }
 
     fn data(
@@ -340,6 +350,7 @@ impl Writer<'_> {
         new: NewContent,
     ) -> StepResult<OpOutput> {
         let location = &self.location;
+        note_commit(batch, location);
         if let Some(found) = self.found.take_if(|_| location.versioned_tree().is_some()) {
             self.found = Some(links::separate(batch, self.caller, location, found)?);
         }
@@ -359,6 +370,10 @@ impl Writer<'_> {
         let next =
             |chain: &VersionChain| versions::number_after(chain.latest.version, &chain.latest);
         let number = previous.as_ref().map_or(FileVersion(1), next);
+        let shared_bytes = match new {
+            NewContent::Regular { shared_bytes, .. } => shared_bytes,
+            NewContent::Special(_) => 0,
+        };
         let mut file = self.next_version(batch, id, number, records, new)?;
         object_lock::lock_new_version(batch, self.caller, location, &mut file, self.lock)?;
         let output = output(&file, true);
@@ -367,6 +382,7 @@ impl Writer<'_> {
             file,
             is_blind: self.precondition.supersedes(),
             is_null: tree::is_suspended(location),
+            shared_bytes,
         };
         let entry = supersede::push(batch, self.caller, location, previous, new)?.into_entry();
         if let Some(found) = &self.found {
@@ -388,7 +404,7 @@ impl Writer<'_> {
         let Some(marker) = markers::find_at(batch, &self.location)? else {
             return Ok(None);
         };
-        markers::take(batch, &marker, None)?;
+        markers::take(batch, &marker, self.location.scope())?;
         leases::purge(batch, &marker.row.entry, self.location.parent)?;
         Ok(VersionChain::of(marker.row.entry))
     }
@@ -406,6 +422,7 @@ impl Writer<'_> {
                 draft,
                 packing,
                 hash,
+                ..
             } => {
                 let size = draft.size();
                 let content = records.store_content(batch, draft, packing)?;

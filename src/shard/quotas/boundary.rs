@@ -4,6 +4,7 @@
 use crate::schema::quotas::{DirQuota, QuotaRow, index_key, row_key};
 use crate::schema::records::encode;
 use crate::schema::reject::corrupt_record;
+use crate::state::dir_delta::DirDelta;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::usage::{Direction, TreeOwners};
@@ -23,19 +24,23 @@ pub(crate) struct ChildQuotas(BTreeMap<QuotaId, QuotaRow>);
 /// Accounts for a split, before it changes any stats and before the child copies the header.
 ///
 /// Without `range`, all of `dir` leaves, and the caller replaces its entry with `entries::set`.
-/// Otherwise only some of its names leave, which have this usage and this number of junctions.
+/// Otherwise only some of its names leave, which have this usage.
 pub(crate) fn before_split(
     batch: &mut WriteBatch<'_>,
     dir: Inode,
-    range: Option<(Usage, u64)>,
+    range: Option<Usage>,
 ) -> Result<ChildQuotas> {
-    let leaving = range.map_or(batch.dir(dir)?.usage(), |(usage, _)| usage);
+    let leaving = range.unwrap_or(batch.dir(dir)?.usage());
     let resolved = resolve::live_dir(batch, dir)?;
     let resolved = resolved.ok_or_else(|| corrupt_record("a new shard has no path"))?;
     let floor_until = batch.header().time.plus_ms(HOLD_MS);
     let mut child = BTreeMap::new();
     for quota in &resolved.quotas {
         let (local, row) = dir_row(batch, quota)?;
+        let leaving = match range {
+            None if quota.inode != dir => leaving + batch.dir(dir)?.charge().1,
+            _ => leaving,
+        };
         let with = |elsewhere| QuotaRow {
             elsewhere,
             floor_until,
@@ -49,10 +54,7 @@ pub(crate) fn before_split(
     }
     let owners = match range {
         None => owners_of_tree(batch, dir)?,
-        Some((mut usage, junctions)) => {
-            usage.entries -= junctions as i64;
-            TreeOwners::estimate(batch.dir(dir)?.attrs.uid, usage)
-        }
+        Some(usage) => TreeOwners::estimate(batch.dir(dir)?.charge().0, usage),
     };
     let mut rows = batch.quota_rows()?;
     for owner in owners.usage.keys() {
@@ -63,6 +65,7 @@ pub(crate) fn before_split(
         let leaving = owners.usage.get(&owner).copied().unwrap_or_default();
         let mut childs = QuotaRow {
             local: leaving,
+            history_bytes: 0,
             ..row
         };
         if row.limits.is_set() {
@@ -120,7 +123,7 @@ pub(crate) fn before_merge(
     dir: Inode,
 ) -> Result<()> {
     let ceiling_until = batch.header().time.plus_ms(HOLD_MS);
-    let arriving = batch.dir(dir)?.usage();
+    let arriving = DirDelta::of_dir(batch.dir(dir)?).usage();
     for quota in location.quotas() {
         let (_, row) = dir_row(batch, quota)?;
         // The child may have grown since its last report.
@@ -197,6 +200,7 @@ fn dir_row(batch: &mut WriteBatch<'_>, quota: &DirQuota) -> Result<(Usage, Quota
 /// Returns what `entries::set` will count for a directory and everything below it.
 fn owners_of_tree(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<TreeOwners> {
     let mut owners = batch.owners_below(dir)?;
-    *owners.usage.entry(batch.dir(dir)?.attrs.uid).or_default() += Usage::of_entry(0);
+    let (owner, own) = batch.dir(dir)?.charge();
+    *owners.usage.entry(owner).or_default() += own;
     Ok(owners)
 }

@@ -1,6 +1,6 @@
 //! Pure: reads the usage of a shard's quotas, and counts that of its owners.
 
-use crate::schema::quotas::{DirQuota, OwnerCounts, QuotaRow, QuotaTask};
+use crate::schema::quotas::{ALLOWANCES, DirQuota, OwnerCounts, QuotaRow, QuotaTask};
 use crate::state::intents::is_removed;
 use crate::state::resolve;
 use crate::state::write_batch::{ResolvedDir, WriteBatch};
@@ -25,6 +25,8 @@ pub struct Survey {
     pub rows: BTreeMap<QuotaId, QuotaRow>,
     /// The quotas that are set on its own directories.
     pub dirs: Vec<DirUsage>,
+    /// A directory's quota applies in it, or has left rows that `review_history` drops.
+    pub needs_review: bool,
 }
 
 /// The quota of a directory, as one shard sees it.
@@ -45,7 +47,8 @@ impl DirUsage {
         dir: &ResolvedDir,
         quota: &DirQuota,
     ) -> Result<DirUsage> {
-        let (local, elsewhere) = batch.dir_usage(quota)?;
+        let (mut local, elsewhere) = batch.dir_usage(quota)?;
+        local.history_bytes = batch.quota_row(quota.id())?.history_bytes;
         let path = DfsPath::parse(&format!("{}/{}", batch.prefix()?, dir.path))?;
         Ok(DirUsage {
             id: quota.id(),
@@ -86,9 +89,15 @@ pub fn survey(view: &dyn KeyspaceRead) -> Result<Survey> {
     if is_removed(view)? {
         return Ok(survey);
     }
+    survey.needs_review = !batch.collect(&ALLOWANCES, &[], 1)?.is_empty();
     for (id, row) in &survey.rows {
-        if row.local != Usage::ZERO {
-            survey.usage.insert(*id, row.local);
+        survey.needs_review |= row.history_bytes != 0;
+        let usage = Usage {
+            history_bytes: row.history_bytes,
+            ..row.local
+        };
+        if matches!(id, QuotaId::User(_)) && usage != Usage::ZERO {
+            survey.usage.insert(*id, usage);
         }
     }
     let mut dirs = batch.indexed_dirs(Inode(0), usize::MAX)?;
@@ -98,6 +107,7 @@ pub fn survey(view: &dyn KeyspaceRead) -> Result<Survey> {
             continue;
         };
         for quota in dir.quotas.iter().filter(|quota| quota.local == inode) {
+            survey.needs_review = true;
             let found = DirUsage::read(batch, &dir, quota)?;
             if found.elsewhere.is_some() {
                 survey.usage.insert(found.id, found.local);
@@ -135,9 +145,9 @@ pub fn correction(view: &dyn KeyspaceRead) -> Result<Option<QuotaTask>> {
 /// Reads all entries, and returns what each wrong counter lacks.
 pub(crate) fn differences(batch: &mut WriteBatch<'_>) -> Result<BTreeMap<Uid, Usage>> {
     let root = batch.header().root;
-    let mut owners = batch.read_owners_below(root)?;
-    if batch.header().counts_root() {
-        *owners.entry(batch.dir(root)?.attrs.uid).or_default() += Usage::of_entry(0);
+    let mut owners = batch.read_owners_below(root, u64::MAX)?.usage;
+    if let Some((owner, usage)) = batch.root_charge()? {
+        *owners.entry(owner).or_default() += usage;
     }
     for (id, row) in batch.quota_rows()? {
         if let QuotaId::User(owner) = id {
@@ -151,7 +161,7 @@ pub(crate) fn differences(batch: &mut WriteBatch<'_>) -> Result<BTreeMap<Uid, Us
 /// What a shard takes along when it is moved or undeleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardTotals {
-    /// The usage below its root.
+    /// The usage of its root and all below it.
     pub usage: Usage,
     pub owners: Vec<(Uid, Usage)>,
 }
@@ -166,7 +176,7 @@ pub(crate) fn shard_totals(batch: &mut WriteBatch<'_>) -> Result<ShardTotals> {
             QuotaId::Dir(_) => None,
         });
     Ok(ShardTotals {
-        usage: batch.dir(batch.header().root)?.usage(),
+        usage: batch.shard_usage()?,
         owners: owners.take(OWNERS_MAX).collect(),
     })
 }

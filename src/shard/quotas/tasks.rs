@@ -17,6 +17,14 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, task: &QuotaTask) -> Result<Main
             differences,
             is_complete,
         } => correct(batch, seen, differences, *is_complete)?,
+        QuotaTask::NoteHistory { bytes, ended } => {
+            for (id, bytes) in bytes {
+                let mut row = batch.quota_row(*id)?;
+                row.history_bytes = *bytes;
+                batch.put_quota_row(*id, &row);
+            }
+            ended.iter().for_each(|id| batch.delete(id.key()));
+        }
     }
     Ok(MaintenanceProgress::default())
 }
@@ -27,10 +35,7 @@ fn start_counting(batch: &mut WriteBatch<'_>) -> Result<()> {
     }
     batch.header_mut().extensions.set(&OwnerCounts::default());
     let root = batch.header().root;
-    if batch.header().counts_root() {
-        let owner = batch.dir(root)?.attrs.uid;
-        batch.count_for_owner(owner, Usage::of_entry(0))?;
-    }
+    batch.count_root(Direction::In)?;
     let tree = batch.owners_below(root)?;
     batch.count_tree(&tree, Direction::In)
 }

@@ -4,7 +4,7 @@
 //! [`Proposal`], stamps it with shard time and wall clock time, and proposes it as one log entry.
 
 use crate::schema::cross_shard::CrossShard;
-use crate::schema::quotas::QuotaTask;
+use crate::schema::quotas::{HistoryItem, QuotaTask};
 use crate::schema::records::IdRange;
 pub use crate::schema::steps::Principal;
 use crate::schema::steps::{Merge, MergeRange, Split, TxnOutput, TxnStep};
@@ -79,7 +79,8 @@ pub enum MaintenanceTask {
     },
     /// Drops the uploads with these keys if they have expired.
     DropUploads(Vec<Bytes>),
-    /// Drops the versions past retention of these files (directory, name).
+    /// Drops the versions past retention of these files (directory, name). In a versioned tree, makes
+    /// their versions count against quotas instead.
     DropVersions(Vec<(Inode, Name)>),
     /// Drops up to `records` records of the released rows with these keys, if they are due and not
     /// pinned.
@@ -130,6 +131,8 @@ pub enum MaintenanceTask {
     /// Clears `VersionHistory::may_be_locked` in the entries and marker rows with these keys, if all
     /// their locks have ended.
     ClearRetentions(Vec<Bytes>),
+    /// Erases these old versions unless they are versioned history, and makes these deletions due.
+    Evict(Vec<HistoryItem>),
 }
 
 /// The output of applying one command.

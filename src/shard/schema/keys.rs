@@ -58,7 +58,7 @@
 //! | 54 | snapshots by age | inverted shard time u64, inverted sequence u64 | empty | copied |
 //! | 58 | snapshot home | 00, name | `DirSnapshot` | stays in the parent |
 //! | 58 | snapshot home | 01 | `HomeRecord` | stays in the parent |
-//! | 5c | [quotas](crate::schema::quotas) | kind, inode or uid u64 | `QuotaRow`, or empty | divided |
+//! | 5c | [quotas](crate::schema::quotas) | kind, inode or uid u64 | `QuotaRow`, `Allowance`, or empty | divided; allowances stay |
 //! | 60 | [delegations](crate::schema::delegations) | kind, then a path, fence or uid | `Delegation` and others | stays in the parent |
 
 use crate::schema::reject::corrupt_record;
@@ -191,6 +191,11 @@ pub fn references_of(chunk: &ChunkId) -> Bytes {
 /// Returns the key of an upload's reservation.
 pub fn upload(dir: Inode, name: &Name, upload: UploadId) -> Bytes {
     named(UPLOADS, dir, name, &upload.0)
+}
+
+/// Returns the prefix of the uploads of one name.
+pub fn uploads_of(dir: Inode, name: &Name) -> Bytes {
+    named(UPLOADS, dir, name, &[])
 }
 
 /// Returns the key of a removed entry. `sequence` is from `Header::next_deletion`; it is inverted,

@@ -10,6 +10,7 @@
 use crate::schema::keys;
 use crate::schema::records::{Entry, decode};
 use crate::schema::reject::corrupt_record;
+use crate::schema::usage::VersionBytes;
 use dfs_core::error::Result;
 use dfs_core::limits::LINKS_MAX;
 use dfs_core::types::{Extension, FileInfo, Inode, LinkCount, Name};
@@ -95,8 +96,9 @@ pub(crate) fn clear_links(file: &mut FileInfo) {
     file.attrs.extensions.take::<NextLink>();
 }
 
-/// Returns a version with only the number of its names, for a client.
+/// Returns a version for a client: with only the number of its names, and without its charges.
 pub(crate) fn without_names(mut file: FileInfo) -> FileInfo {
     file.attrs.extensions.take::<NextLink>();
+    file.attrs.extensions.take::<VersionBytes>();
     file
 }

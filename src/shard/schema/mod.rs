@@ -14,6 +14,7 @@
 //! - [`delegations`]: the delegation table.
 //! - [`quotas`]: the quota table, and the tasks that update it.
 //! - [`versioning`]: the rows of delete markers, and the totals over them.
+//! - `usage`: what each record counts against quotas.
 //! - `links`: how the names of one file refer to each other.
 //! - `results`: the encoding of a cached reply.
 //! - `shared_documents`: the encoding of many paths through one bucket.
@@ -39,5 +40,6 @@ pub mod snapshot_home;
 pub mod snapshots;
 pub mod steps;
 pub mod txn_record;
+pub(crate) mod usage;
 pub(crate) mod version;
 pub mod versioning;

@@ -1,7 +1,9 @@
 //! Pure: the data that one shard hands to another in a cross-shard rename, a merge or a split.
 
 use crate::schema::leases::{Lease, RangeHolder};
-use crate::schema::records::{DirRecord, FormerChild, Page, PageIndex, PathStep, SessionSlotRow};
+use crate::schema::records::{
+    DirRecord, Displaced, FormerChild, Page, PageIndex, PathStep, SessionSlotRow,
+};
 use crate::schema::shared_documents::HasSteps;
 use bytes::Bytes;
 use dfs_core::types::{
@@ -112,8 +114,8 @@ pub struct ExportedVersion {
     pub link: TreePosition,
     pub inode: Inode,
     pub file: FileInfo,
-    /// For an old version, its `superseded` and `unseen` fields.
-    pub old: Option<(ShardTime, bool)>,
+    /// For an old version, its `superseded`, `unseen` and `displaced` fields.
+    pub old: Option<(ShardTime, bool, Displaced)>,
     /// Its inline content, and its extended attributes unless the next version shares them.
     pub blobs: Vec<(BlobId, Bytes)>,
     pub index: Option<PageIndex>,

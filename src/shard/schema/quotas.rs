@@ -3,20 +3,24 @@
 //! | key after the table byte | value |
 //! |---|---|
 //! | 00, inode u64 | empty: a directory below the shard's root has a quota. It may be in the trash |
-//! | 01, inode u64 | the [`QuotaRow`] of a directory whose tree spans shards |
+//! | 01, inode u64 | the [`QuotaRow`] of a directory whose tree spans shards, or has automatic history |
 //! | 02, uid u64 | the [`QuotaRow`] of an owner |
+//! | 03, 01 or 02, inode or uid u64, uid u64 | the [`Allowance`] of a writer under that quota |
 
 use crate::schema::keys::{self, QUOTAS};
 use crate::schema::records::{DirRecord, Header, ParentLink};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{Extension, Inode, Quota, QuotaHolder, QuotaId, ShardTime, Uid, Usage};
+use dfs_core::types::{
+    Extension, FileVersion, Inode, Quota, QuotaHolder, QuotaId, ShardTime, Uid, Usage,
+};
 use serde::{Deserialize, Serialize};
 
-/// The prefixes of the three parts of the table.
+/// The prefixes of the four parts of the table.
 pub(crate) const INDEX: [u8; 2] = [QUOTAS, 0];
 pub(crate) const DIR_ROWS: [u8; 2] = [QUOTAS, 1];
 pub(crate) const OWNER_ROWS: [u8; 2] = [QUOTAS, 2];
+pub(crate) const ALLOWANCES: [u8; 2] = [QUOTAS, 3];
 
 /// What a shard stores about one quota. A row with the default value is not stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +35,8 @@ pub struct QuotaRow {
     pub floor_until: ShardTime,
     /// Set by a merge: until then, no update raises `elsewhere`.
     pub ceiling_until: ShardTime,
+    /// The automatic history in this shard, when the leader last measured it.
+    pub history_bytes: i128,
 }
 
 /// The field of the header of a shard that counts the usage of each owner.
@@ -57,12 +63,46 @@ impl OwnerCounts {
     }
 }
 
-/// The field of a multipart upload's row: the bytes of the parts that were put under a quota.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartBytes(pub u64);
+/// How much automatic history one user may keep under one quota, in this shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Allowance {
+    /// The limits of the quota at the user's last change.
+    pub limits: Quota,
+    /// The time of the user's first change after they were set or lowered.
+    pub since: ShardTime,
+}
 
-impl Extension for PartBytes {
-    const TAG: u16 = 92;
+/// Identifies an [`Allowance`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct AllowanceId {
+    pub quota: QuotaId,
+    pub user: Uid,
+}
+
+impl AllowanceId {
+    pub(crate) fn key(self) -> Bytes {
+        let user = u64::from(self.user.0).to_be_bytes();
+        [&ALLOWANCES[..], &row_key(self.quota)[1..], &user]
+            .concat()
+            .into()
+    }
+
+    pub(crate) fn parse(key: &[u8]) -> Result<AllowanceId> {
+        let (quota, user) = keys::split_last_number(key)?;
+        Ok(AllowanceId {
+            quota: id_of(quota)?,
+            user: Uid(user as u32),
+        })
+    }
+}
+
+/// A piece of automatic history.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum HistoryItem {
+    /// An old version of the entry with this key.
+    Version(Bytes, Inode, FileVersion),
+    /// The row of the trash with this key.
+    Deletion(Bytes),
 }
 
 /// A change of the quota table that the leader proposes.
@@ -80,6 +120,11 @@ pub enum QuotaTask {
         differences: Vec<(Uid, Usage)>,
         /// There were no further differences.
         is_complete: bool,
+    },
+    /// Stores the `history_bytes` of quotas, and drops the allowances under those that are gone.
+    NoteHistory {
+        bytes: Vec<(QuotaId, i128)>,
+        ended: Vec<AllowanceId>,
     },
 }
 
@@ -152,15 +197,6 @@ pub(crate) fn of_root(link: Option<&ParentLink>, root: Inode, limits: Quota) -> 
 }
 
 impl DirRecord {
-    /// Returns the usage below the directory, in its own shard.
-    pub(crate) fn usage(&self) -> Usage {
-        let high = i128::from(self.subtree_fields().bytes_high);
-        Usage {
-            bytes: (high << 64) | i128::from(self.stats.bytes),
-            entries: self.stats.entries.saturating_sub(self.division().ranges) as i64,
-        }
-    }
-
     /// Returns whether the directory, which has this inode, belongs in the index of quotas.
     pub(crate) fn is_indexed(&self, inode: Inode) -> bool {
         self.settings.quota.is_set() && self.parent != inode
@@ -173,8 +209,8 @@ impl Header {
         self.extensions.get()
     }
 
-    /// Returns whether the shard's root counts for its owner here. No junction does, `/` is no entry,
-    /// and the root of a name range is only a copy.
+    /// Returns whether the shard's root counts for its owner and its ancestors here.
+    /// No junction does, `/` is no entry, and the root of a name range is only a copy.
     pub(crate) fn counts_root(&self) -> bool {
         self.root != Inode::ROOT && self.names.is_none()
     }
@@ -196,7 +232,7 @@ pub(crate) fn row_key(id: QuotaId) -> [u8; 10] {
 /// Parses the key of a [`QuotaRow`].
 pub(crate) fn id_of(key: &[u8]) -> Result<QuotaId> {
     let (prefix, number) = keys::split_last_number(key)?;
-    Ok(if prefix == OWNER_ROWS {
+    Ok(if prefix.last() == OWNER_ROWS.last() {
         QuotaId::User(Uid(number as u32))
     } else {
         QuotaId::Dir(Inode(number))

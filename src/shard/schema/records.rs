@@ -296,6 +296,14 @@ pub struct OldVersion {
     /// It was replaced by a writer who had not seen it (`Precondition::Supersede`). Retention keeps
     /// it for as long as it is the newest old version.
     pub unseen: bool,
+    pub displaced: Displaced,
+}
+
+/// Who has superseded a version, and how many of its bytes the next one does not have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Displaced {
+    pub by: Uid,
+    pub bytes: u64,
 }
 
 /// 1 to `PAGE_EXTENTS_MAX` extents, with at most `INLINE_BYTES_MAX` of inline bytes. A page belongs

@@ -6,7 +6,7 @@
 use crate::schema::keys;
 use crate::schema::records::{Deleted, DirRecord, Entry};
 use bytes::Bytes;
-use dfs_core::types::{Extension, FileInfo, Inode, Kind, Name, ShardTime};
+use dfs_core::types::{Extension, FileInfo, Inode, Kind, Name, ShardTime, Usage};
 use serde::{Deserialize, Serialize};
 
 /// The sequence number in the key of a marker row, which no deletion reaches.
@@ -63,6 +63,8 @@ pub struct VersionStats {
     pub admin_dirs: u64,
     /// Directories with documents.
     pub buckets: u64,
+    /// What quotas count beyond the entries: old versions, marker rows and uploads.
+    pub unlisted: Usage,
 }
 
 impl Extension for VersionStats {
@@ -72,8 +74,16 @@ impl Extension for VersionStats {
 impl VersionStats {
     /// Returns what an entry or the entry of a marker row adds itself.
     pub(crate) fn of(entry: &Entry) -> VersionStats {
+        let is_marker = entry.kind() == Kind::DeleteMarker;
+        let name = Usage {
+            entries: is_marker.into(),
+            ..Usage::ZERO
+        };
         VersionStats {
-            markers: (entry.kind() == Kind::DeleteMarker).into(),
+            markers: is_marker.into(),
+            unlisted: entry
+                .version_charges()
+                .fold(name, |sum, (_, usage)| sum + usage),
             locked: entry
                 .file()
                 .is_some_and(|file| file.history().may_be_locked)
@@ -82,13 +92,25 @@ impl VersionStats {
         }
     }
 
-    /// Combines two totals field by field.
-    pub(crate) fn zip(self, other: VersionStats, with: impl Fn(u64, u64) -> u64) -> VersionStats {
+    /// Returns the wrapping sum of two totals.
+    pub(crate) fn plus(self, other: VersionStats) -> VersionStats {
         VersionStats {
-            markers: with(self.markers, other.markers),
-            locked: with(self.locked, other.locked),
-            admin_dirs: with(self.admin_dirs, other.admin_dirs),
-            buckets: with(self.buckets, other.buckets),
+            markers: self.markers.wrapping_add(other.markers),
+            locked: self.locked.wrapping_add(other.locked),
+            admin_dirs: self.admin_dirs.wrapping_add(other.admin_dirs),
+            buckets: self.buckets.wrapping_add(other.buckets),
+            unlisted: self.unlisted + other.unlisted,
+        }
+    }
+
+    /// Returns the totals that subtract these.
+    pub(crate) fn negated(self) -> VersionStats {
+        VersionStats {
+            markers: self.markers.wrapping_neg(),
+            locked: self.locked.wrapping_neg(),
+            admin_dirs: self.admin_dirs.wrapping_neg(),
+            buckets: self.buckets.wrapping_neg(),
+            unlisted: -self.unlisted,
         }
     }
 }
@@ -101,7 +123,7 @@ impl DirRecord {
             buckets: self.settings.documents.is_some().into(),
             ..VersionStats::default()
         };
-        self.version_stats().zip(own, u64::wrapping_add)
+        self.version_stats().plus(own)
     }
 
     /// Returns the totals below the directory in its own shard, without removed subtrees.

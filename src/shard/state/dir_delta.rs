@@ -2,7 +2,7 @@
 //! checksum and propagates deltas up the tree.
 
 use crate::schema::keys;
-use crate::schema::records::{Deleted, DirRecord, Entry, Newest, SubtreeFields};
+use crate::schema::records::{Deleted, DirRecord, Entry, Newest, SubtreeFields, Upload};
 use crate::schema::versioning::VersionStats;
 use dfs_core::codec;
 use dfs_core::types::{DirOrigin, Inode, Kind, RecursiveStats, Usage};
@@ -76,6 +76,14 @@ impl DirDelta {
         delta
     }
 
+    /// Returns what the row of an upload adds to its directory, without its hash.
+    pub fn of_upload(upload: &Upload) -> DirDelta {
+        let mut delta = DirDelta::default();
+        delta.stats.uploads = 1;
+        delta.versions.unlisted = upload.charge().1;
+        delta
+    }
+
     /// Returns what this many name ranges add to their directory.
     pub fn of_ranges(count: u64) -> DirDelta {
         let mut delta = DirDelta::default();
@@ -89,7 +97,7 @@ impl DirDelta {
         DirDelta {
             stats: RecursiveStats::default().zip(self.stats, u64::wrapping_sub),
             bytes_high: (!self.bytes_high).wrapping_add((self.stats.bytes == 0).into()),
-            versions: VersionStats::default().zip(self.versions, u64::wrapping_sub),
+            versions: self.versions.negated(),
             checksum: self.checksum.wrapping_neg(),
             newest: Newest::default(),
         }
@@ -97,10 +105,13 @@ impl DirDelta {
 
     /// Returns the change of what quotas count.
     pub fn usage(&self) -> Usage {
-        Usage {
+        let free = self.stats.implicit_dirs.wrapping_add(self.stats.junctions);
+        let current = Usage {
             bytes: (i128::from(self.bytes_high) << 64) | i128::from(self.stats.bytes),
-            entries: self.stats.entries as i64,
-        }
+            entries: self.stats.entries.wrapping_sub(free) as i64,
+            ..Usage::ZERO
+        };
+        current + self.versions.unlisted
     }
 
     /// Returns the sum of two deltas.
@@ -108,7 +119,7 @@ impl DirDelta {
         DirDelta {
             stats: self.stats.zip(other.stats, u64::wrapping_add),
             bytes_high: other.bytes_high.wrapping_add(self.carry(other.stats)),
-            versions: self.versions.zip(other.versions, u64::wrapping_add),
+            versions: self.versions.plus(other.versions),
             checksum: self.checksum.wrapping_add(other.checksum),
             newest: newest_of(self.newest, other.newest),
         }
@@ -127,7 +138,7 @@ impl DirDelta {
             record.edit_subtree_fields(|it| it.bytes_high = it.bytes_high.wrapping_add(carry));
         }
         if self.versions != VersionStats::default() {
-            let sum = record.version_stats().zip(self.versions, u64::wrapping_add);
+            let sum = record.version_stats().plus(self.versions);
             record.attrs.extensions.set_or_remove(&sum);
         }
         record.stats = record.stats.zip(self.stats, u64::wrapping_add);

@@ -2,18 +2,19 @@
 //! recursive stats and checksums correct, so an operation is just a sequence of these calls.
 
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry, Newest, Reach, SubtreeFields, encode};
+use crate::schema::records::{DirRecord, Entry, Newest, Reach, SubtreeFields, decode, encode};
 use crate::schema::versioning::VersionStats;
 use crate::state::caller::Caller;
 use crate::state::changelog::Stamp;
 use crate::state::dir_delta::{DirDelta, newest_of};
-use crate::state::resolve::{EntryLocation, StoredEntry};
+use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::write_batch::usage::Direction;
+use crate::state::write_batch::usage::{Direction, Scope};
 use crate::state::{attrs, checksum};
+use bytes::Bytes;
 use dfs_access::DirSettings;
 use dfs_core::error::Result;
-use dfs_core::types::{DirOrigin, DirVersion, Inode, Name, RecursiveStats, Timestamp, Usage};
+use dfs_core::types::{DirOrigin, DirVersion, Inode, Name, RecursiveStats, Timestamp};
 
 /// Creates, replaces or removes the entry at a location. `old` is the entry that is there now.
 ///
@@ -48,14 +49,14 @@ pub(crate) fn set_renamed(
     let hash = checksum::replace(batch, keys::entry(dir, name), old_raw, new.map(encode))?;
     let mut delta = DirDelta::checksum(hash);
     if let Some(old) = old {
-        batch.count_entry(&old.entry, Direction::Out)?;
+        batch.count_entry(location.scope(), &old.entry, Direction::Out)?;
         delta = delta.plus(subtree(batch, &old.entry)?.negated());
         if matches!(old.entry, Entry::Dir { .. }) {
             batch.clear_path_cache();
         }
     }
     if let Some(new) = new {
-        batch.count_entry(new, Direction::In)?;
+        batch.count_entry(location.scope(), new, Direction::In)?;
         reparent(batch, new, dir, name)?;
         note_reach(batch, dir, name, new)?;
         if let Entry::Dir { inode, .. } = new {
@@ -64,16 +65,33 @@ pub(crate) fn set_renamed(
         }
         delta = delta.plus(subtree(batch, new)?);
     }
-    batch
-        .usage_log
-        .add_to_dirs(location.quotas(), delta.usage());
     let is_same = old.map(|old| old.entry.id()) == new.map(Entry::id);
     let modified = (!is_same).then_some(stamp.wall);
     let touched = DirDelta {
         newest: newest(stamp, modified.unwrap_or_default()),
         ..DirDelta::checksum(batch.touch_dir(dir, modified)?)
     };
-    checksum::propagate(batch, dir, delta.plus(touched))
+    batch.propagate_in(location.scope(), dir, delta.plus(touched))
+}
+
+/// Replaces the entry of a file, whose stored value is `raw`, with one that has the same current
+/// version. No listing shows the difference, so the directory keeps its version.
+pub(crate) fn replace_unlogged(
+    batch: &mut WriteBatch<'_>,
+    scope: Scope<'_>,
+    key: Bytes,
+    raw: &Bytes,
+    new: &Entry,
+) -> Result<()> {
+    let old: Entry = decode(raw)?;
+    let dir = keys::inode_of(&key)?;
+    batch.count_entry(scope, &old, Direction::Out)?;
+    batch.count_entry(scope, new, Direction::In)?;
+    let delta = DirDelta {
+        versions: VersionStats::of(new).plus(VersionStats::of(&old).negated()),
+        ..DirDelta::checksum(checksum::replace(batch, key, Some(raw), Some(encode(new)))?)
+    };
+    batch.propagate_in(scope, dir, delta)
 }
 
 /// Returns the record of a directory that the caller creates now, with mode 0755 and no parent.
@@ -121,14 +139,24 @@ pub(crate) fn update_dir(
 ) -> Result<()> {
     let before = batch.dir(inode)?;
     let left = DirDelta::of_dir(before);
+    let charged = before.charge();
     let inherited = before.inherited();
     if record.inherited() != inherited {
         batch.clear_path_cache();
     }
     let is_counted = inode != batch.header().root || batch.header().counts_root();
-    if record.attrs.uid != inherited.permissions.uid && is_counted {
-        batch.count_for_owner(inherited.permissions.uid, -Usage::of_entry(0))?;
-        batch.count_for_owner(record.attrs.uid, Usage::of_entry(0))?;
+    let (owner, usage) = record.charge();
+    if (owner, usage) != charged && is_counted {
+        batch.count_for_owner(charged.0, -charged.1)?;
+        batch.count_for_owner(owner, usage)?;
+        if usage != charged.1
+            && let Some(dir) = resolve::live_dir(batch, inode)?
+        {
+            let above = dir.quotas.partition_point(|quota| quota.inode != inode);
+            batch
+                .usage_log
+                .add_to_dirs(&dir.quotas[..above], usage - charged.1);
+        }
     }
     let parent = record.parent;
     record.version = record.version.next_in(batch.header().incarnation);

@@ -10,6 +10,7 @@ use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreac
 use crate::state::intents::ensure_no_intent;
 use crate::state::permission::Permissions;
 use crate::state::write_batch::meter::DIR_COST;
+use crate::state::write_batch::usage::Scope;
 use crate::state::write_batch::{ResolvedDir, VersionedTree, WriteBatch};
 use bytes::Bytes;
 use dfs_access::Ancestors;
@@ -87,6 +88,11 @@ impl EntryLocation {
     /// Returns the quotas of its ancestors, from `/` down.
     pub fn quotas(&self) -> &[DirQuota] {
         &self.dir.quotas
+    }
+
+    /// Returns where its rows count.
+    pub fn scope(&self) -> Scope<'_> {
+        Scope::Live(self.quotas())
     }
 
     /// Continues the walk into `inode`, the directory at this location.
@@ -331,6 +337,12 @@ fn leads_to_root(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<bool> {
 /// stats stop there.
 pub(crate) fn removed_ancestor(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Option<Inode>> {
     Ok(steps_to(batch, dir)?.err())
+}
+
+/// Returns where the rows of one of the shard's own directories count, for a change that no quota
+/// rejects.
+pub(crate) fn scope_of(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Scope<'static>> {
+    Ok(removed_ancestor(batch, dir)?.map_or(Scope::Live(&[]), Scope::Removed))
 }
 
 /// The names and inodes on the way from the shard's root (exclusive) down to a directory.

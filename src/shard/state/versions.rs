@@ -14,6 +14,7 @@
 use crate::schema::keys;
 use crate::schema::records::{OldVersion, Released, decode, encode};
 use crate::schema::reject::corrupt_record;
+use crate::schema::usage::{VersionBytes, counted_bytes};
 use crate::state::checksum;
 use crate::state::content::pages;
 use crate::state::snapshots::retained;
@@ -140,11 +141,22 @@ pub(crate) fn erase(
     let passes_on_pages = alone.pages.iter().any(|id| !new_pages.contains(id));
     alone.pages.retain(|id| new_pages.contains(id));
     let mut until = batch.header().time;
-    if batch.newest_snapshot() > 0 && erased.version != current.version {
-        until = old(batch, inode, erased.version)?.superseded;
-        if passes_on_pages && let Some(heir) = &previous {
-            extend_visibility(batch, inode, heir.version, until)?;
+    let mut sums = current
+        .attrs
+        .extensions
+        .get::<VersionBytes>()
+        .unwrap_or_default();
+    if erased.version != current.version {
+        let row = old(batch, inode, erased.version)?;
+        sums.subtract(&row);
+        if batch.newest_snapshot() > 0 {
+            until = row.superseded;
         }
+        if let Some(heir) = &previous {
+            pass_on(batch, inode, &row, heir.version, passes_on_pages, &mut sums)?;
+        }
+    } else if let Some(reinstated) = &previous {
+        sums.subtract(&old(batch, inode, reinstated.version)?);
     }
     release_owned(batch, inode, erased, current, alone, until)?;
 
@@ -167,20 +179,49 @@ pub(crate) fn erase(
         history.null.take_if(|null| *null == erased.version);
         left.attrs.extensions.set(&history);
     }
+    if current.attrs.extensions.contains::<VersionBytes>() {
+        left.attrs.extensions.set(&sums);
+    }
     Ok(left)
 }
 
-/// Raises `superseded` of an old version that inherits pages which were visible until `until`.
-/// Otherwise it would later drop them although a snapshot shows them.
-fn extend_visibility(
+/// Updates the predecessor of an old version that is erased. It may have shared the displaced bytes,
+/// and then holds them alone. If it inherits pages, it also takes the time until which they were
+/// visible. Otherwise it would later drop them although a snapshot shows them.
+fn pass_on(
     batch: &mut WriteBatch<'_>,
     inode: Inode,
-    version: FileVersion,
-    until: ShardTime,
+    erased: &OldVersion,
+    heir: FileVersion,
+    inherits_pages: bool,
+    sums: &mut VersionBytes,
 ) -> Result<()> {
-    let mut row = old(batch, inode, version)?;
-    row.superseded = row.superseded.max(until);
-    checksum::set_content(batch, keys::version(inode, version), Some(encode(&row)))
+    let mut row = old(batch, inode, heir)?;
+    if inherits_pages && batch.newest_snapshot() > 0 {
+        row.superseded = row.superseded.max(erased.superseded);
+    }
+    sums.subtract(&row);
+    let bytes = row.displaced.bytes.saturating_add(erased.displaced.bytes);
+    row.displaced.bytes = bytes.min(counted_bytes(&row.file));
+    sums.add(&row);
+    checksum::set_content(batch, keys::version(inode, heir), Some(encode(&row)))
+}
+
+/// Returns the displaced bytes of a file's old versions. Reads them all, unless it has the sums.
+pub(crate) fn version_bytes(
+    view: &dyn KeyspaceRead,
+    inode: Inode,
+    old_versions: u32,
+    current: &FileInfo,
+) -> Result<VersionBytes> {
+    if let Some(sums) = current.attrs.extensions.get() {
+        return Ok(sums);
+    }
+    let mut sums = VersionBytes::default();
+    for number in numbers(old_versions, current) {
+        sums.add(&old(view, inode, number)?);
+    }
+    Ok(sums)
 }
 
 /// Changes the attributes of an old version.

@@ -7,6 +7,7 @@ use crate::schema::keys;
 use crate::schema::records::{
     Deleted, DirRecord, Entry, IdRange, Page, Reference, Upload, decode, encode,
 };
+use crate::schema::versioning::VersionStats;
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::subtree::{DIR_ROWS, DirRow, TABLES, is_content};
 use crate::testing::{TestShard, mkdir, path, remove, set_attrs};
@@ -106,6 +107,7 @@ fn inline_blob(shard: &TestShard, at: &str) -> BlobId {
 fn recompute(shard: &mut TestShard, inode: Inode) -> DirDelta {
     let mut record: DirRecord = decode(&shard.keyspace.0[&keys::dir(inode)]).unwrap();
     (record.stats, record.checksum) = Default::default();
+    record.attrs.extensions.take::<VersionStats>();
     let mut delta = DirDelta::checksum(attrs_hash(inode, &mut record));
     let mut rows = shard.keyspace.0.clone();
     rows.retain(|key, _| DIR_ROWS.contains(&key[0]) && keys::inode_of(key).unwrap() == inode);
@@ -120,7 +122,7 @@ fn recompute(shard: &mut TestShard, inode: Inode) -> DirDelta {
             DirRow::Deleted(row) => {
                 delta = delta.plus(DirDelta::checksum(below(&row.entry).checksum));
             }
-            DirRow::Upload(_) => delta.stats.uploads += 1,
+            DirRow::Upload(row) => delta = delta.plus(DirDelta::of_upload(&row)),
         }
     }
     delta.add_to(&mut record);

@@ -299,7 +299,9 @@ impl Exporter<'_> {
             link: link.clone(),
             inode,
             file: file.clone(),
-            old: this.as_ref().map(|old| (old.superseded, old.unseen)),
+            old: this
+                .as_ref()
+                .map(|old| (old.superseded, old.unseen, old.displaced)),
             blobs: own_blobs.collect::<Result<_>>()?,
             index: has_index.then_some(PageIndex { pages: listed }),
         })));

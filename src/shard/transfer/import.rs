@@ -17,6 +17,7 @@ use crate::state::dir_delta::DirDelta;
 use crate::state::intents::ensure_attached;
 use crate::state::leases::{self, ranges};
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::Scope;
 use crate::state::{checksum, entries, resolve, versions};
 use crate::transfer::staging::{self, LoosePages};
 use bytes::Bytes;
@@ -139,7 +140,7 @@ impl Importer<'_> {
         }
         let slot = self.slot(batch, &version.link)?;
         let file = self.content(batch, version)?;
-        let Some((superseded, unseen)) = version.old else {
+        let Some((superseded, unseen, displaced)) = version.old else {
             let entry = Entry::File {
                 inode: Inode(self.allocate(batch, version.inode.0)?),
                 old_versions: 0,
@@ -151,6 +152,7 @@ impl Importer<'_> {
             file,
             superseded: self.local_time(batch, superseded),
             unseen,
+            displaced,
         };
         add_oldest_version(batch, slot, &old)
     }
@@ -227,9 +229,8 @@ impl Importer<'_> {
             let link = position(&other);
             let slot = self.slot(batch, &link)?;
             if other == *name {
-                let value = Some(encode(&entry));
-                let hash = checksum::replace(batch, slot.key, Some(&found.raw), value)?;
-                checksum::propagate(batch, slot.dir, DirDelta::checksum(hash))?;
+                let scope = Scope::Removed(hidden_ancestor(batch, slot.dir)?);
+                entries::replace_unlogged(batch, scope, slot.key, &found.raw, &entry)?;
             } else {
                 self.link(batch, slot, &link, entry)?;
             }

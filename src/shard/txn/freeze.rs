@@ -37,6 +37,7 @@ use crate::state::leases::locks;
 use crate::state::snapshots::home;
 use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::Direction;
 use crate::txn::range_rows;
 use crate::versioning::{object_lock, tree};
 use dfs_access::User;
@@ -186,7 +187,9 @@ pub(super) fn finish(
         if frozen.was_removed || reattachment.unlinks_root() {
             record.attrs.ctime = wall;
         }
+        batch.count_root(Direction::Out)?;
         let hash = batch.set_dir(root, Some(record))?;
+        batch.count_root(Direction::In)?;
         batch.apply_delta(root, DirDelta::checksum(hash))?;
         batch.put(keys::parent_link(), encode(&to));
     }

@@ -10,9 +10,10 @@ use crate::schema::txn_record::Transaction;
 use crate::state::changelog::{Stamp, junction_log};
 use crate::state::dir_delta::DirDelta;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::Direction;
 use crate::state::{entries, junctions};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{DfsPath, DirOrigin, GroupId, Inode, NameRange, TxnId, Usage};
+use dfs_core::types::{DfsPath, DirOrigin, GroupId, Inode, NameRange, TxnId};
 
 /// Returns the shard's root if it is the directory at this path.
 pub(super) fn ensure_root(batch: &mut WriteBatch<'_>, dir: &DfsPath) -> StepResult<Inode> {
@@ -70,11 +71,8 @@ pub(super) fn become_directory(batch: &mut WriteBatch<'_>) -> StepResult<()> {
     let Some(names) = batch.header_mut().names.take() else {
         return Ok(());
     };
+    batch.count_root(Direction::In)?;
     edit_root(batch, |root| root.origin = DirOrigin::Plain)?;
-    if batch.header().counts_root() {
-        let owner = batch.dir(batch.header().root)?.attrs.uid;
-        batch.count_for_owner(owner, Usage::of_entry(0))?;
-    }
     take_names(batch, outside(&names))
 }
 

@@ -156,8 +156,7 @@ pub(crate) fn split(
     records.extend(leases::split_off(batch, moved, shard)?);
 
     let record = root_of_range(batch.dir(dir)?, dir, totals);
-    let quotas =
-        boundary::before_split(batch, dir, Some((record.usage(), record.stats.junctions)))?;
+    let quotas = boundary::before_split(batch, dir, Some(record.usage()))?;
     records.extend(quotas.into_records(batch, |batch, dir| {
         is_in_range(batch, names, dir, &reserved_name())
     })?);
@@ -232,7 +231,7 @@ fn count(batch: &WriteBatch<'_>, names: &NameRange) -> StepResult<DirDelta> {
                         totals =
                             totals.plus(DirDelta::of_deletion(&row, subtree(&row.entry)?.checksum));
                     }
-                    DirRow::Upload(_) => totals.stats.uploads += 1,
+                    DirRow::Upload(row) => totals = totals.plus(DirDelta::of_upload(&row)),
                 }
                 totals.checksum = totals.checksum.wrapping_add(record_hash(key, value));
             }

@@ -2,11 +2,9 @@
 
 use crate::links;
 use crate::schema::keys;
-use crate::schema::records::{Entry, LoggedChange, encode};
+use crate::schema::records::{Entry, LoggedChange};
 use crate::schema::reject::{StepResult, reject};
-use crate::schema::versioning::VersionStats;
 use crate::state::caller::Caller;
-use crate::state::dir_delta::DirDelta;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::trash::StoredDeletion;
 use crate::state::write_batch::WriteBatch;
@@ -248,7 +246,7 @@ impl ChainRow {
         location: &EntryLocation,
     ) -> Result<()> {
         match self {
-            ChainRow::Marker(found) => markers::take(batch, found, None),
+            ChainRow::Marker(found) => markers::take(batch, found, location.scope()),
             ChainRow::Entry(found) => {
                 let stamp = changelog::record(
                     batch,
@@ -271,6 +269,8 @@ impl ChainRow {
         location: &EntryLocation,
         chain: VersionChain,
     ) -> StepResult<()> {
+        // Elsewhere, a version that is current again has not counted before.
+        batch.usage_log.is_removal = location.versioned_tree().is_some();
         let kind = chain.latest.kind();
         let id = chain.latest.attrs.id;
         let is_same_file = id == self.entry().id();
@@ -316,14 +316,7 @@ fn update_entry(
             // No listing shows old versions, so there is no change row, as when they expire.
             let entry = chain.into_entry();
             let key = keys::entry(location.parent, &location.name);
-            let hash = checksum::replace(batch, key, Some(&found.raw), Some(encode(&entry)))?;
-            let delta = DirDelta {
-                versions: VersionStats::of(&entry)
-                    .zip(VersionStats::of(&found.entry), u64::wrapping_sub),
-                ..DirDelta::checksum(hash)
-            };
-            checksum::propagate(batch, location.parent, delta)?;
-            return links::update_unlogged(batch, location.parent, &location.name, &entry);
+            return links::update_unlogged(batch, location.scope(), key, &found.raw, &entry);
         }
     };
     links::update(batch, caller, location, found, &chain.into_entry(), change)

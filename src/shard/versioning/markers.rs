@@ -7,6 +7,7 @@ use crate::state::dir_delta::DirDelta;
 use crate::state::resolve::EntryLocation;
 use crate::state::trash::StoredDeletion;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::{Direction, Scope};
 use crate::state::{checksum, entries};
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Name};
@@ -44,6 +45,7 @@ pub(crate) fn insert(
     entry: Entry,
 ) -> Result<()> {
     entries::note_reach(batch, location.parent, &location.name, &entry)?;
+    batch.count_entry(location.scope(), &entry, Direction::In)?;
     let row = Deleted {
         at: batch.header().time,
         due: NEVER,
@@ -52,19 +54,23 @@ pub(crate) fn insert(
     };
     let key = marker_key(location.parent, &location.name);
     let hash = checksum::replace(batch, key, None, Some(encode(&row)))?;
-    checksum::propagate(batch, location.parent, DirDelta::of_deletion(&row, hash))
+    batch.propagate_in(
+        location.scope(),
+        location.parent,
+        DirDelta::of_deletion(&row, hash),
+    )
 }
 
-/// Removes a marker row. The caller stores or drops its versions. `stats_until` is the nearest
-/// directory above it that is in the trash.
+/// Removes a marker row. The caller stores or drops its versions.
 pub(crate) fn take(
     batch: &mut WriteBatch<'_>,
     found: &StoredDeletion,
-    stats_until: Option<Inode>,
+    scope: Scope<'_>,
 ) -> Result<()> {
+    batch.count_entry(scope, &found.row.entry, Direction::Out)?;
     let hash = checksum::replace(batch, found.key.clone(), Some(&found.raw), None)?;
     let delta = DirDelta::of_deletion(&found.row, 0)
         .negated()
         .plus(DirDelta::checksum(hash));
-    checksum::propagate_until(batch, keys::inode_of(&found.key)?, delta, stats_until)
+    batch.propagate_in(scope, keys::inode_of(&found.key)?, delta)
 }

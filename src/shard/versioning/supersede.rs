@@ -2,8 +2,9 @@
 
 use crate::links;
 use crate::schema::links::clear_links;
-use crate::schema::records::OldVersion;
+use crate::schema::records::{Displaced, OldVersion};
 use crate::schema::reject::{StepResult, reject};
+use crate::schema::usage::{VersionBytes, counted_bytes};
 use crate::state::caller::Caller;
 use crate::state::permission::STEPS_PER_UNIT;
 use crate::state::resolve::EntryLocation;
@@ -15,7 +16,7 @@ use dfs_access::Superseded;
 use dfs_core::error::{Result, VersioningReason};
 use dfs_core::limits::HISTORY_VERSIONS_MAX;
 use dfs_core::types::{
-    Attrs, Content, ETag, FileId, FileInfo, FileVersion, Inode, Kind, VersionHistory,
+    Attrs, ChargedTo, Content, ETag, FileId, FileInfo, FileVersion, Inode, Kind, VersionHistory,
 };
 
 /// Old versions that one write drops at most. It adds one, so a file catches up with a lowered
@@ -32,6 +33,8 @@ pub(crate) struct NewVersion {
     pub is_blind: bool,
     /// It gets the id `null`, and erases the version that has it, unless that is another user's.
     pub is_null: bool,
+    /// The bytes that it has unchanged from its predecessor.
+    pub shared_bytes: u64,
 }
 
 /// Turns the latest of the `previous` versions into an old one, and returns the chain to store.
@@ -69,7 +72,18 @@ pub(crate) fn push(
     };
     let is_removal =
         chain.latest.kind() == Kind::DeleteMarker && previous.latest.kind() != Kind::DeleteMarker;
-    append(batch, location, previous, &mut chain, new.is_blind)?;
+    let displaced = Displaced {
+        by: caller.user.author(),
+        bytes: counted_bytes(&previous.latest).saturating_sub(new.shared_bytes),
+    };
+    append(
+        batch,
+        location,
+        previous,
+        &mut chain,
+        new.is_blind,
+        displaced,
+    )?;
 
     // That version may have expired while the file was in `lost+found`.
     if let Some(null) = history.null.filter(|_| new.is_null)
@@ -107,6 +121,7 @@ fn append(
     previous: VersionChain,
     chain: &mut VersionChain,
     unseen: bool,
+    displaced: Displaced,
 ) -> Result<()> {
     let kinds = [previous.latest.kind(), chain.latest.kind()];
     let has_content = kinds[0] != Kind::DeleteMarker;
@@ -118,7 +133,15 @@ fn append(
         file: previous.latest,
         superseded: batch.header().time,
         unseen,
+        displaced,
     };
+    if location.versioned_tree().is_some() {
+        let mut sums =
+            versions::version_bytes(batch, chain.inode, previous.old_versions, &old.file)?;
+        sums.add(&old);
+        chain.latest.attrs.extensions.set(&sums);
+    }
+    old.file.attrs.extensions.take::<VersionBytes>();
     if has_content {
         let path = &location.absolute_path();
         let mut steps = 0;
@@ -176,11 +199,14 @@ pub(crate) fn add_marker(
     let (row, previous) = found.unzip();
     let (inode, version, attrs) = match &previous {
         Some(VersionChain { inode, latest, .. }) => {
-            let attrs = Attrs {
+            let mut attrs = Attrs {
                 uid: latest.attrs.uid,
                 gid: latest.attrs.gid,
                 ..attrs::new(caller, latest.attrs.id, latest.attrs.mode)
             };
+            if let Some(charged) = latest.attrs.extensions.get::<ChargedTo>() {
+                attrs.extensions.set(&charged);
+            }
             (
                 *inode,
                 versions::number_after(latest.version, latest),
@@ -212,10 +238,12 @@ pub(crate) fn add_marker(
         inode,
         file,
         is_blind: true,
+        shared_bytes: 0,
         is_null,
     };
     let chain = push(batch, caller, location, previous, new)?;
     if let Some(row) = row {
+        batch.usage_log.is_removal = true;
         row.remove(batch, caller, location)?;
     }
     markers::insert(batch, location, chain.into_entry())?;

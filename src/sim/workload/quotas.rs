@@ -7,7 +7,8 @@
 //!    its prepare and its commit.
 //!
 //! The ordinary user has a quota too, so that every shard counts its owners during all workloads. The
-//! invariants `health` and `replicas` then check those counters.
+//! invariants `health` and `replicas` then check those counters, with the old versions, markers and
+//! uploads in them. The removals here exceed the limit, so their trash is evicted meanwhile.
 
 use crate::harness::config::USER;
 use crate::workload::cross_shard_rename::{path, pause};

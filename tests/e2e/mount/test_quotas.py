@@ -35,6 +35,12 @@ def test_writes_beyond_the_quota_fail_before_the_file_is_closed(cluster, remote,
         file.truncate(0)
 
 
+def test_a_file_that_is_spilled_before_its_commit_counts_once(cluster, remote, new_mount):
+    cluster.dfs("quota", "set", remote, "--bytes", "100MiB")
+    (new_mount("--dirty-size", "64MiB").path / "a").write_bytes(b"a" * 96 * MIB)
+    assert cluster.json("quota", "get", remote)["quotas"][0]["current_bytes"] == 96 * MIB
+
+
 def test_statfs_shows_the_quota(cluster, remote, new_mount):
     cluster.dfs("quota", "set", remote, "--bytes", "8MiB", "--entries", "10")
     cluster.dfs("put", "-", f"{remote}/a", input=b"a" * 2 * MIB)

@@ -67,11 +67,17 @@ fn quotas_are_set_shown_and_removed() {
             "quota set --user ann --entries 5",
         ],
     );
-    let all = json!([
+    let mut all = json!([
         {"path": "/q/d", "user": null, "max_bytes": 100, "max_entries": null, "bytes": 600, "entries": 1, "exact": true},
         {"path": "/q", "user": null, "max_bytes": 1024, "max_entries": 9, "bytes": 600, "entries": 2, "exact": true},
         {"path": null, "user": "ann", "max_bytes": null, "max_entries": 5, "bytes": 600, "entries": 1, "exact": false},
     ]);
+    for quota in all.as_array_mut().unwrap() {
+        quota["current_bytes"] = 600.into();
+        for part in ["version_bytes", "upload_bytes", "history_bytes"] {
+            quota[part] = 0.into();
+        }
+    }
     until(HEALTHY_WITHIN, "ann's usage is counted", || {
         quotas(cluster, "get /q/d/f --identity ann") == all
     });
@@ -194,6 +200,37 @@ fn a_tree_that_exceeds_a_quota_reports_what_was_stored() {
         "{summary}"
     );
     assert_eq!(dfs(cluster, "ls /q/tree").ok(), "a\nd\n");
+}
+
+#[test]
+fn the_history_of_a_rewritten_file_stays_within_the_quota() {
+    let cluster = &start(1);
+    run(cluster, &["mkdir /q", "quota set /q --bytes 1600"]);
+    for _ in 0..4 {
+        run(
+            cluster,
+            &["put --overwrite f600 /q/f", "put --overwrite f1000 /q/f"],
+        );
+    }
+    until(HEALTHY_WITHIN, "the oldest versions are evicted", || {
+        dfs(cluster, "cat --version 5 /q/f").status != 0
+            && quotas(cluster, "get /q")[0]["history_bytes"] == 1_600
+    });
+    run(cluster, &["policy set --yes /q --versioning enabled"]);
+    until(HEALTHY_WITHIN, "the others count", || {
+        quotas(cluster, "get /q")[0]["version_bytes"] == 1_600
+    });
+    assert!(rejected(cluster, "put f1 /q/g").contains("1600 of them by old versions"));
+    run(
+        cluster,
+        &[
+            "mv /q/f /q/g",
+            "rm /q/g",
+            "rm --purge /q/g",
+            "put f1000 /q/g",
+            "fsck",
+        ],
+    );
 }
 
 #[test]

@@ -38,7 +38,8 @@ dfs rm --version 2 /docs/report.pdf";
 ///
 /// A directory and its contents are removed in one step, however large they are, if you own all its
 /// directories or are an administrator. Otherwise the entries are removed one by one, as far as
-/// their permissions allow. `dfs undelete` restores removed entries while they are in the trash. A
+/// their permissions allow. `dfs undelete` restores removed entries while they are in the trash.
+/// Under a quota, the oldest go early once you have removed or replaced more than its size. A
 /// symbolic link is removed itself. On a terminal, -r with --purge asks first, unless -f or -y is
 /// given.
 #[derive(clap::Args)]

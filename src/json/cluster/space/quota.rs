@@ -27,9 +27,17 @@ struct QuotaJson<'a> {
     max_bytes: Option<u64>,
     /// Null: unlimited.
     max_entries: Option<u64>,
-    /// The sizes of the current versions of regular files, including their holes.
+    /// What counts against `max_bytes`: the sum of the next three fields.
     bytes: u64,
-    /// Entries of all kinds.
+    /// The sizes of the current versions of regular files, including their holes.
+    current_bytes: u64,
+    /// Old versions in versioned trees.
+    version_bytes: u64,
+    /// Unfinished uploads.
+    upload_bytes: u64,
+    /// The trash and the other old versions, as last measured. They make no write fail.
+    history_bytes: u64,
+    /// Names of all kinds, also behind a delete marker, but no implicit directories.
     entries: u64,
     /// The usage comes from one shard. Otherwise it may be some seconds old.
     exact: bool,
@@ -42,12 +50,17 @@ impl<'a> QuotasJson<'a> {
                 QuotaSubject::Dir(path) => (Some(path.as_str()), None),
                 QuotaSubject::User(name) => (None, Some(name.as_str())),
             };
+            let parts = quota.usage.parts();
             QuotaJson {
                 path,
                 user,
                 max_bytes: quota.limits.bytes,
                 max_entries: quota.limits.entries,
                 bytes: quota.usage.shown(QuotaUnit::Bytes),
+                current_bytes: parts.current,
+                version_bytes: parts.versions,
+                upload_bytes: parts.uploads,
+                history_bytes: parts.history,
                 entries: quota.usage.shown(QuotaUnit::Entries),
                 exact: quota.is_exact,
             }

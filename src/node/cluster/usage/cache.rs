@@ -96,6 +96,13 @@ impl UsageCache {
         uncounted.map(|(shard, _)| *shard).collect()
     }
 
+    /// Returns the shards whose automatic history may be under a quota.
+    pub fn shards_to_review(&self) -> BTreeSet<GroupId> {
+        let shards = self.shards.iter();
+        let limited = shards.filter(|(_, it)| it.survey.needs_review || !self.limits.is_empty());
+        limited.map(|(shard, _)| *shard).collect()
+    }
+
     /// Returns the next report; `None` if the node has nothing to say, and needs no totals.
     pub fn next_report(&mut self) -> Option<UsageReport> {
         let mut report = UsageReport {

@@ -26,4 +26,6 @@ pub(super) struct UsageState {
     pub rounds: RunRequests,
     /// A shard needs its owners counted.
     pub count_wanted: Notify,
+    /// A shard may have automatic history under a quota.
+    pub review_wanted: Notify,
 }

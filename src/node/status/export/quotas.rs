@@ -22,19 +22,41 @@ pub(super) fn register(
                 labels(*id, &quota.subject, with_names),
                 quota.usage.shown(unit),
                 quota.limits.limit(unit)?,
+                quota.usage.parts(),
             ))
         });
         let mut series = Vec::from_iter(limited);
-        series.sort_by_key(|(_, used, limit)| {
+        series.sort_by_key(|(_, used, limit, _)| {
             Reverse((u128::from(*used) << 32) / u128::from(*limit).max(1))
         });
         series.truncate(EXPORTED_MAX);
+        if unit == QuotaUnit::Bytes {
+            let parts = series.iter().flat_map(|(labels, .., it)| {
+                let parts = [
+                    ("current", it.current),
+                    ("versions", it.versions),
+                    ("uploads", it.uploads),
+                    ("history", it.history),
+                ];
+                parts.map(|(part, bytes)| {
+                    let [kind, id, name] = labels.clone();
+                    ([kind, id, name, ("part", part.to_owned())], bytes)
+                })
+            });
+            registry.gauges(
+                "dfs_quota_part_bytes",
+                "Bytes under a quota, by part",
+                parts,
+            );
+        }
         let unit = unit.as_str();
         let used = series
             .iter()
-            .map(|(labels, used, _)| (labels.clone(), *used));
+            .map(|(labels, used, ..)| (labels.clone(), *used));
         registry.gauges(&format!("dfs_quota_used_{unit}"), "Usage of a quota", used);
-        let limits = series.into_iter().map(|(labels, _, limit)| (labels, limit));
+        let limits = series
+            .into_iter()
+            .map(|(labels, _, limit, _)| (labels, limit));
         registry.gauges(
             &format!("dfs_quota_limit_{unit}"),
             "Limit of a quota",

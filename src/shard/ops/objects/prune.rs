@@ -15,7 +15,6 @@ use crate::state::leases::locks;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
-use crate::state::write_batch::usage::Direction;
 use crate::state::{changelog, checksum, entries, transactions, trash};
 use bytes::Bytes;
 use dfs_access::User;
@@ -95,7 +94,6 @@ pub(super) fn prune_upward(
         } else {
             let key = keys::entry(location.parent, &location.name);
             checksum::replace(batch, key, Some(&found.raw), None)?;
-            batch.count_entry(&found.entry, Direction::Out)?;
         }
         if let Some(xattrs) = attrs.xattrs {
             retained::give_up_xattrs(batch, xattrs)?;

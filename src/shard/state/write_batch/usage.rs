@@ -6,15 +6,19 @@
 
 use crate::schema::keys;
 use crate::schema::quotas::{self, DirQuota, OwnerCounts, QuotaRow, row_key};
-use crate::schema::records::{Entry, decode};
+use crate::schema::records::{Deleted, Entry, Upload, decode};
 use crate::schema::reject::corrupt_record;
+use crate::schema::usage::{charged_user, counted_bytes};
+use crate::schema::versioning::is_marker_key;
+use crate::state::dir_delta::DirDelta;
 use crate::state::write_batch::meter::DIR_COST;
 use crate::state::write_batch::{Undo, WriteBatch};
+use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{Inode, Kind, QuotaId, Uid, Usage};
+use dfs_core::types::{Inode, QuotaId, Uid, Usage};
 use std::collections::BTreeMap;
 
-/// Entries that one request reads to find the owners in the trees that it removes or adds: about a
+/// Rows that one request reads to find the owners in the trees that it removes or adds: about a
 /// millisecond. Larger trees get an estimate.
 pub(crate) const ENTRIES_READ_MAX: u64 = 1_000;
 
@@ -27,6 +31,7 @@ pub(crate) struct TreeOwners {
     pub usage: BTreeMap<Uid, Usage>,
     /// All of it is attributed to the owner of the top directory.
     pub is_estimate: bool,
+    pub rows_read: u64,
 }
 
 impl TreeOwners {
@@ -34,6 +39,7 @@ impl TreeOwners {
         TreeOwners {
             usage: [(owner, usage)].into(),
             is_estimate: true,
+            rows_read: 0,
         }
     }
 }
@@ -52,6 +58,15 @@ impl Direction {
             Direction::Out => -usage,
         }
     }
+}
+
+/// Where the rows of a directory count.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    /// In all its ancestors and for their users. An operation is checked against these quotas.
+    Live(&'a [DirQuota]),
+    /// Only up to this directory, which is in the trash.
+    Removed(Inode),
 }
 
 impl WriteBatch<'_> {
@@ -74,12 +89,14 @@ impl WriteBatch<'_> {
     /// Returns all rows of directories and owners.
     pub(crate) fn quota_rows(&self) -> Result<BTreeMap<QuotaId, QuotaRow>> {
         let mut rows = BTreeMap::<QuotaId, QuotaRow>::new();
-        let end = keys::after(&[keys::QUOTAS]);
-        self.view
-            .scan(&quotas::DIR_ROWS, end.as_deref(), &mut |key, row| {
+        self.view.scan(
+            &quotas::DIR_ROWS,
+            Some(&quotas::ALLOWANCES),
+            &mut |key, row| {
                 rows.insert(quotas::id_of(key)?, decode(row)?);
                 Ok(true)
-            })?;
+            },
+        )?;
         rows.extend(&self.changed_quotas);
         rows.retain(|_, row| *row != QuotaRow::default());
         self.meter.charge_read(rows.len() * ROW_BYTES)?;
@@ -97,15 +114,52 @@ impl WriteBatch<'_> {
     /// Returns the usage of a directory's quota in this shard and, unless the shard has its entire
     /// tree, the usage elsewhere.
     pub(crate) fn dir_usage(&mut self, quota: &DirQuota) -> Result<(Usage, Option<Usage>)> {
+        if quota.local != quota.inode {
+            let elsewhere = self.quota_row(quota.id())?.elsewhere;
+            return Ok((self.shard_usage()?, Some(elsewhere)));
+        }
         let record = self.dir(quota.local)?;
         let local = record.usage();
-        if quota.local == quota.inode
-            && record.stats.junctions == 0
-            && !self.header.is_range_of(quota.inode)
-        {
+        if record.stats.junctions == 0 && !self.header.is_range_of(quota.inode) {
             return Ok((local, None));
         }
         Ok((local, Some(self.quota_row(quota.id())?.elsewhere)))
+    }
+
+    /// Returns what the shard adds to the directories above its root.
+    pub(crate) fn shard_usage(&mut self) -> Result<Usage> {
+        let own = self.root_charge()?.map_or(Usage::ZERO, |(_, usage)| usage);
+        Ok(self.dir(self.header.root)?.usage() + own)
+    }
+
+    /// Returns the usage of the shard's root itself, if it counts here.
+    pub(crate) fn root_charge(&mut self) -> Result<Option<(Uid, Usage)>> {
+        let charge = self.dir(self.header.root)?.charge();
+        Ok(self.header.counts_root().then_some(charge))
+    }
+
+    /// Counts the shard's root for its owner, if it counts here.
+    pub(crate) fn count_root(&mut self, direction: Direction) -> Result<()> {
+        match self.root_charge()? {
+            Some((owner, usage)) => self.count_for_owner(owner, direction.of(usage)),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds a delta to a directory and its ancestors, and notes it for their quotas.
+    pub(crate) fn propagate_in(
+        &mut self,
+        scope: Scope<'_>,
+        dir: Inode,
+        delta: DirDelta,
+    ) -> Result<()> {
+        match scope {
+            Scope::Live(quotas) => {
+                self.usage_log.add_to_dirs(quotas, delta.usage());
+                self.apply_delta_up(dir, delta, None)
+            }
+            Scope::Removed(top) => self.apply_delta_up(dir, delta, Some(top)),
+        }
     }
 
     pub(crate) fn counts_owners(&self) -> bool {
@@ -133,14 +187,36 @@ impl WriteBatch<'_> {
         Ok(())
     }
 
-    /// Counts an entry for its owner, without what is below it.
-    pub(crate) fn count_entry(&mut self, entry: &Entry, direction: Direction) -> Result<()> {
-        if self.counts_owners()
-            && let Some((owner, usage)) = self.owner_of(entry)?
-        {
-            self.count_for_owner(owner, direction.of(usage))?;
+    /// Counts an entry or that of a marker row for its users, without what is below it.
+    pub(crate) fn count_entry(
+        &mut self,
+        scope: Scope<'_>,
+        entry: &Entry,
+        direction: Direction,
+    ) -> Result<()> {
+        if self.counts_owners() && matches!(scope, Scope::Live(_)) {
+            for (owner, usage) in self.charges(entry)? {
+                self.count_for_owner(owner, direction.of(usage))?;
+            }
         }
         Ok(())
+    }
+
+    /// Counts the row of an upload for its user, and returns the change of its directory.
+    pub(crate) fn count_upload(
+        &mut self,
+        scope: Scope<'_>,
+        upload: &Upload,
+        direction: Direction,
+    ) -> Result<DirDelta> {
+        if let Scope::Live(_) = scope {
+            let (user, usage) = upload.charge();
+            self.count_for_owner(user, direction.of(usage))?;
+        }
+        Ok(match direction {
+            Direction::In => DirDelta::of_upload(upload),
+            Direction::Out => DirDelta::of_upload(upload).negated(),
+        })
     }
 
     /// Counts what is below an entry for its owners.
@@ -153,9 +229,7 @@ impl WriteBatch<'_> {
             && self.counts_owners()
         {
             let tree = self.owners_below(*inode)?;
-            if !tree.is_estimate {
-                self.usage_log.entries_read += self.dir(*inode)?.stats.entries;
-            }
+            self.usage_log.entries_read += tree.rows_read;
             self.count_tree(&tree, direction)?;
         }
         Ok(())
@@ -175,61 +249,79 @@ impl WriteBatch<'_> {
     pub(crate) fn owners_below(&mut self, dir: Inode) -> Result<TreeOwners> {
         let affordable = ENTRIES_READ_MAX - self.usage_log.entries_read;
         let record = self.dir(dir)?;
+        let estimate = TreeOwners::estimate(charged_user(&record.attrs), record.usage());
         if record.stats.entries > affordable {
-            let mut usage = record.usage();
-            usage.entries = (record.stats.entries - record.stats.junctions) as i64;
-            return Ok(TreeOwners::estimate(record.attrs.uid, usage));
+            return Ok(estimate);
         }
-        Ok(TreeOwners {
-            usage: self.read_owners_below(dir)?,
-            is_estimate: false,
-        })
+        let tree = self.read_owners_below(dir, affordable)?;
+        if tree.rows_read > affordable {
+            return Ok(TreeOwners {
+                rows_read: affordable,
+                ..estimate
+            });
+        }
+        Ok(tree)
     }
 
-    /// Reads all entries below a directory, and returns their usage by owner.
-    pub(crate) fn read_owners_below(&mut self, top: Inode) -> Result<BTreeMap<Uid, Usage>> {
-        let mut owners = BTreeMap::<Uid, Usage>::new();
+    /// Returns the usage below a directory by owner. Gives up once it has read more than `rows_max`.
+    pub(crate) fn read_owners_below(&mut self, top: Inode, rows_max: u64) -> Result<TreeOwners> {
+        let mut tree = TreeOwners::default();
         // Bounds the walk in a corrupt tree that has a cycle.
         let mut dirs_left = self.dir(top)?.stats.dirs;
-        let mut pending = vec![top];
-        while let Some(dir) = pending.pop() {
-            let prefix = keys::rows_of(keys::ENTRIES, dir);
-            self.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, row| {
-                let entry: Entry = decode(row)?;
-                if let Some((owner, usage)) = self.owner_of(&entry)? {
-                    *owners.entry(owner).or_default() += usage;
+        let mut pending = self.counted_rows(top)?;
+        while tree.rows_read <= rows_max
+            && let Some(prefix) = pending.pop()
+        {
+            self.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, row| {
+                let mut add =
+                    |(owner, usage): (Uid, Usage)| *tree.usage.entry(owner).or_default() += usage;
+                if key[0] == keys::UPLOADS {
+                    add(decode::<Upload>(row)?.charge());
+                } else if is_marker_key(key) {
+                    self.charges(&decode::<Deleted>(row)?.entry)?.for_each(add);
+                } else if key[0] == keys::ENTRIES {
+                    let entry: Entry = decode(row)?;
+                    self.charges(&entry)?.for_each(add);
+                    if let Entry::Dir { inode, .. } = entry {
+                        let wrong =
+                            || corrupt_record(format!("the totals of directory {top} are wrong"));
+                        dirs_left = dirs_left.checked_sub(1).ok_or_else(wrong)?;
+                        pending.extend(self.counted_rows(inode)?);
+                    }
                 }
-                if let Entry::Dir { inode, .. } = entry {
-                    let wrong =
-                        || corrupt_record(format!("the totals of directory {top} are wrong"));
-                    dirs_left = dirs_left.checked_sub(1).ok_or_else(wrong)?;
-                    pending.push(inode);
-                }
-                Ok(true)
+                tree.rows_read += 1;
+                Ok(tree.rows_read <= rows_max)
             })?;
         }
-        Ok(owners)
+        Ok(tree)
     }
 
-    /// Returns the owner and the usage of an entry itself; `None` for a junction.
-    pub(crate) fn owner_of(&self, entry: &Entry) -> Result<Option<(Uid, Usage)>> {
-        Ok(match entry {
-            Entry::File { file, .. } => {
-                let bytes = if file.kind() == Kind::File {
-                    file.size
-                } else {
-                    0
-                };
-                Some((file.attrs.uid, Usage::of_entry(bytes)))
+    /// Returns the key prefixes under which a directory may have rows that count.
+    fn counted_rows(&self, dir: Inode) -> Result<Vec<Bytes>> {
+        let record = self.peek_dir(dir)?;
+        let tables = [
+            (keys::ENTRIES, record.stats.entries),
+            (keys::UPLOADS, record.stats.uploads),
+            (keys::DELETED, record.version_stats().markers),
+        ];
+        let used = tables.into_iter().filter(|(_, rows)| *rows > 0);
+        Ok(used.map(|(table, _)| keys::rows_of(table, dir)).collect())
+    }
+
+    /// Returns the usage of an entry itself, by user. Does not cache a directory's record, because a
+    /// count reads all directories of the shard.
+    fn charges(&self, entry: &Entry) -> Result<impl Iterator<Item = (Uid, Usage)> + use<>> {
+        let own = match entry {
+            Entry::File { file, .. } => Some((
+                charged_user(&file.attrs),
+                Usage::of_entry(counted_bytes(file)),
+            )),
+            Entry::Dir { inode, .. } => {
+                self.charge(DIR_COST)?;
+                Some(self.peek_dir(*inode)?.charge())
             }
-            Entry::Dir { inode, .. } => Some((self.dir_owner(*inode)?, Usage::of_entry(0))),
             Entry::Junction { .. } => None,
-        })
-    }
-
-    /// Does not cache the record, because a count reads all directories of the shard.
-    fn dir_owner(&self, dir: Inode) -> Result<Uid> {
-        self.charge(DIR_COST)?;
-        Ok(self.peek_dir(dir)?.attrs.uid)
+        };
+        Ok(own.into_iter().chain(entry.version_charges()))
     }
 }

@@ -1,6 +1,7 @@
 //! Pure: how one operation has changed the usage of quotas. `quotas::enforce` checks it.
 
 use crate::schema::quotas::DirQuota;
+use bytes::Bytes;
 use dfs_core::types::{Uid, Usage};
 
 /// The net changes of one operation.
@@ -9,8 +10,22 @@ pub(crate) struct UsageLog {
     pub dirs: Vec<(DirQuota, Usage)>,
     /// Only the owners who have a limit.
     pub owners: Vec<(Uid, Usage)>,
-    /// Entries that the current request has read to find their owners.
+    /// Rows that the current request has read to find their owners.
     pub entries_read: u64,
+    /// The operation removes something, and is accepted even if that moves usage to another user.
+    pub is_removal: bool,
+    pub written: Option<WrittenName>,
+}
+
+/// The name to which an operation writes or uploads.
+#[derive(Debug)]
+pub(crate) struct WrittenName {
+    /// The key prefix of its uploads.
+    pub uploads: Bytes,
+    /// The key of the upload that grows; `None` for a commit.
+    pub growing: Option<Bytes>,
+    /// The charged user and the size of the file that this upload may replace.
+    pub replaced: Option<(Uid, u64)>,
 }
 
 impl UsageLog {
@@ -24,6 +39,8 @@ impl UsageLog {
     pub fn clear(&mut self) {
         self.dirs.clear();
         self.owners.clear();
+        self.is_removal = false;
+        self.written = None;
     }
 
     /// Notes a change below these directories.

@@ -12,7 +12,8 @@ use crate::schema::payload::{
     Deletion, ExportedDir, ExportedRanges, ExportedVersion, Piece, Record, SessionSlots,
     TreePosition,
 };
-use crate::schema::records::{IdRange, PageIndex};
+use crate::schema::quotas::HistoryItem;
+use crate::schema::records::{Displaced, IdRange, PageIndex};
 use crate::schema::steps::{
     Decision, Freeze, FreezePurpose, Merge, MergeRange, NewShard, Prepare, RecoveryStep, Split,
     Stage, TxnStep,
@@ -195,6 +196,10 @@ fn maintenance_task_encoding_is_stable() {
         },
         Task::Quotas(crate::schema::quotas::QuotaTask::CountOwners),
         Task::ClearRetentions(rows()),
+        Task::Evict(vec![
+            HistoryItem::Version(vec![1].into(), Inode(2), FileVersion(3)),
+            HistoryItem::Deletion(vec![4].into()),
+        ]),
     ];
     golden_variants("tasks", tasks);
 }
@@ -319,7 +324,14 @@ fn exported_record_encoding_is_stable() {
         link: link(),
         inode: Inode(6),
         file: file(),
-        old: Some((ShardTime(7), true)),
+        old: Some((
+            ShardTime(7),
+            true,
+            Displaced {
+                by: Uid(8),
+                bytes: 9,
+            },
+        )),
         blobs: vec![(BlobId(8), "blob".into())],
         index: Some(PageIndex { pages: vec![PAGE] }),
     };

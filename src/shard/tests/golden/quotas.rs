@@ -2,7 +2,7 @@
 
 use super::{golden, golden_variants};
 use crate::schema::quotas::{
-    OwnerCounts, PartBytes, QuotaRow, QuotaTask, QuotaUpdate, index_key, row_key,
+    Allowance, AllowanceId, OwnerCounts, QuotaRow, QuotaTask, QuotaUpdate, index_key, row_key,
 };
 use crate::testing::{path, set_quota};
 use dfs_core::error::Reason;
@@ -23,6 +23,10 @@ const LIMITS: Quota = Quota {
 const USAGE: Usage = Usage {
     bytes: 1 << 70,
     entries: -3,
+    version_bytes: 4,
+    upload_bytes: 5,
+    uploads: 6,
+    history_bytes: 7,
 };
 const COUNTS: OwnerCounts = OwnerCounts {
     estimates: 4,
@@ -42,6 +46,7 @@ pub fn reasons() -> Vec<Reason> {
         unit: QuotaUnit::Entries,
         limit: 3,
         used: 4,
+        unlisted_bytes: 5,
     };
     vec![Reason::QuotaExceeded(excess), Reason::OnlyAdminSetsQuota]
 }
@@ -54,14 +59,29 @@ fn quota_record_encoding_is_stable() {
         elsewhere: -USAGE,
         floor_until: ShardTime(7),
         ceiling_until: ShardTime(8),
+        history_bytes: 9,
     };
     let mut fields = Extensions::default();
     fields.set(&LIMITS);
     fields.set(&COUNTS);
-    fields.set(&PartBytes(9));
+    let allowance = Allowance {
+        limits: LIMITS,
+        since: ShardTime(9),
+    };
+    let ids = IDS.map(|quota| AllowanceId {
+        quota,
+        user: Uid(7),
+    });
     golden(
         "quota-records",
-        &(index_key(Inode(4)), IDS.map(row_key), row, fields),
+        &(
+            index_key(Inode(4)),
+            IDS.map(row_key),
+            row,
+            fields,
+            ids.map(AllowanceId::key),
+            allowance,
+        ),
     );
     let updates = IDS.map(|id| QuotaUpdate {
         id,
@@ -79,6 +99,10 @@ fn quota_record_encoding_is_stable() {
             QuotaTask::CountOwners,
             QuotaTask::Update(updates.into()),
             correct,
+            QuotaTask::NoteHistory {
+                bytes: vec![(IDS[0], 2)],
+                ended: ids.into(),
+            },
         ],
     );
 }

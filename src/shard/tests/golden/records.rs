@@ -4,9 +4,9 @@ use super::values::{CHUNK, PAGE, POLICY, attrs, extensions, extents, file, name,
 use super::{golden, golden_variants};
 use crate::schema::keys;
 use crate::schema::records::{
-    ChangeRow, ChildShard, Deleted, DirRecord, Entry, FormerChild, Header, IdRange, LoggedChange,
-    Newest, OldVersion, Page, PageIndex, ParentLink, PathStep, Pin, Reach, Reference, Released,
-    SessionSlotRow, Upload,
+    ChangeRow, ChildShard, Deleted, DirRecord, Displaced, Entry, FormerChild, Header, IdRange,
+    LoggedChange, Newest, OldVersion, Page, PageIndex, ParentLink, PathStep, Pin, Reach, Reference,
+    Released, SessionSlotRow, Upload,
 };
 use crate::state::dir_delta::attrs_hash;
 use dfs_access::DirSettings;
@@ -183,6 +183,10 @@ fn content_record_encoding_is_stable() {
             file: file(),
             superseded: ShardTime(9),
             unseen: true,
+            displaced: Displaced {
+                by: Uid(8),
+                bytes: 9,
+            },
         },
     );
     golden("page", &page());

@@ -8,7 +8,7 @@ use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::RetentionMode::{Compliance, Governance};
 use dfs_core::types::{
     DefaultRetention, Extensions, FileVersion, Inode, LegalHold, Policy, Precondition, Retention,
-    ShardTime, VersionHistory, VersionId, Versioning,
+    ShardTime, Usage, VersionHistory, VersionId, Versioning,
 };
 use dfs_proto::{
     ClientRequest, Effect, ExpiryState, NewLock, NewRetention, ScanEntry, ScanMode, ScanRequest,
@@ -96,6 +96,7 @@ fn versioning_record_encoding_is_stable() {
     fields.set(&VersionStats {
         admin_dirs: 3,
         buckets: 4,
+        unlisted: Usage::of_versions(9),
         markers: 5,
         locked: 6,
     });

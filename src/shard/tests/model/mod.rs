@@ -21,7 +21,7 @@ use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::WithSource;
 use std::collections::BTreeSet;
 use steps::{PlannedOp, Step, any_step};
-use tree::{Expected, Item, Model, Node, TRASH_MS, Version, bytes_of};
+use tree::{Expected, Item, Model, Node, TRASH_MS, UPLOAD_TTL_MS, Version, bytes_of};
 
 /// Returns a shard with few versions and short times, so that retention and expiry occur within a
 /// history.
@@ -30,7 +30,7 @@ fn new_shard() -> TestShard {
         keep_versions: Some(1),
         keep_for_ms: Some(20_000),
         trash_ms: Some(TRASH_MS),
-        upload_ttl_ms: Some(30_000),
+        upload_ttl_ms: Some(UPLOAD_TTL_MS),
         ..Policy::default()
     })
 }
@@ -229,19 +229,25 @@ impl Run {
                 precondition,
             )
         };
-        // Staging fails early exactly if the write would exceed a quota.
-        let expected = self.model.clone().apply(&replace(None, extents.clone()));
+        // Staging also fails if the write would exceed a quota.
+        let mut written = self.model.clone();
+        let bytes = staged.map_or(0, |it| it.size - it.hole_bytes);
+        let expected = written
+            .apply_ignoring_uploads(&replace(None, extents))
+            .and_then(|()| self.model.stage(at, bytes));
         let result = self.send(vec![stage], false)[0];
         assert_eq!(result.map(drop).map_err(|it| it.reason.code()), expected);
         if !commit || expected.is_err() {
             return;
         }
-        self.model.apply(&replace(None, extents)).unwrap();
+        let free = written.place(at).unwrap().staged();
+        let expected = self.model.accept(written, free);
         let mut op = replace(staged, Vec::new());
         if let Op::Write(write) = &mut op {
             write.target = Target::Entry(entry);
         }
-        self.send(vec![op], false)[0].unwrap();
+        let result = self.send(vec![op], false)[0];
+        assert_eq!(result.map(drop).map_err(|it| it.reason.code()), expected);
     }
 
     /// Returns whether more remains to be purged.
@@ -252,6 +258,7 @@ impl Run {
     }
 
     fn expire(&mut self) {
+        self.model.root.expire_uploads(self.shard.time);
         let entries = self.shard.keys(keys::ENTRIES).into_iter();
         let files =
             entries.map(|key| (keys::inode_of(&key).unwrap(), keys::name_of(&key).unwrap()));

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 /// The trash time of `/`.
 pub const TRASH_MS: u64 = 50_000;
+pub const UPLOAD_TTL_MS: u64 = 30_000;
 /// What stands for the two bytes of a chunk in the model. An edit cannot separate them.
 pub const CHUNK: &[u8; 2] = b"<>";
 
@@ -44,6 +45,8 @@ pub struct Dir {
     pub trash_ms: Option<u64>,
     /// That of the root stands for the quota of the user, who owns everything.
     pub quota: Quota,
+    /// The name and the staged bytes of each unfinished upload, and when it expires.
+    pub uploads: Vec<(Name, u64, u64)>,
 }
 
 #[derive(Clone, Debug)]
@@ -94,23 +97,36 @@ impl Node {
         }
     }
 
-    /// Returns the bytes at or below this node, and the entries below it.
-    fn usage(&self) -> [u64; 2] {
+    /// Drops the expired uploads at or below this node, also in the trash.
+    pub fn expire_uploads(&mut self, now: u64) {
+        if let Item::Dir(dir) = &mut self.item {
+            dir.uploads.retain(|(.., expires)| *expires > now);
+            let removed = dir.trash.iter_mut().map(|row| &mut row.node);
+            for node in dir.entries.values_mut().chain(removed) {
+                node.expire_uploads(now);
+            }
+        }
+    }
+
+    /// Returns the current bytes at or below this node, the entries below it, and the staged bytes.
+    fn usage(&self) -> [u64; 3] {
         match &self.item {
             Item::File(versions) => match versions.last() {
-                Some(Version::Regular(bytes)) => [bytes.len() as u64, 0],
-                _ => [0, 0],
+                Some(Version::Regular(bytes)) => [bytes.len() as u64, 0, 0],
+                _ => [0; 3],
             },
-            Item::Dir(dir) => dir
-                .entries
-                .values()
-                .map(Node::usage)
-                .fold([0, 0], |sum, it| [sum[0] + it[0], sum[1] + it[1] + 1]),
+            Item::Dir(dir) => {
+                let staged = dir.uploads.iter().map(|(_, bytes, _)| bytes).sum();
+                let below = dir.entries.values().map(Node::usage);
+                below.fold([0, 0, staged], |sum, it| {
+                    [sum[0] + it[0], sum[1] + it[1] + 1, sum[2] + it[2]]
+                })
+            }
         }
     }
 
     /// Returns the quotas at or below this node with their usage, by the ids of their directories.
-    fn quotas(&self) -> BTreeMap<Option<FileId>, (Quota, [u64; 2])> {
+    fn quotas(&self) -> BTreeMap<Option<FileId>, (Quota, [u64; 3])> {
         let Item::Dir(dir) = &self.item else {
             return BTreeMap::new();
         };
@@ -133,7 +149,7 @@ pub struct Model {
 }
 
 /// A name in a directory, with the trash time in effect there.
-struct Place<'a> {
+pub struct Place<'a> {
     dir: &'a mut Dir,
     name: Name,
     trash_ms: u64,
@@ -142,6 +158,12 @@ struct Place<'a> {
 impl Place<'_> {
     fn node(&mut self) -> Option<&mut Node> {
         self.dir.entries.get_mut(&self.name)
+    }
+
+    /// Returns the bytes in the uploads of this name.
+    pub fn staged(&self) -> u64 {
+        let own = self.dir.uploads.iter().filter(|it| it.0 == self.name);
+        own.map(|(_, bytes, _)| bytes).sum()
     }
 
     fn discard(&mut self, now: u64) {
@@ -164,12 +186,45 @@ impl Model {
     pub fn apply(&mut self, op: &Op) -> Expected {
         let mut changed = self.clone();
         changed.run(op)?;
+        let free = match op {
+            Op::Write(_) => changed.place(op.path().unwrap())?.staged(),
+            _ => 0,
+        };
+        self.accept(changed, free)
+    }
+
+    /// Applies a write as if no upload counted against a quota.
+    pub fn apply_ignoring_uploads(&mut self, write: &Op) -> Expected {
+        let mut changed = self.clone();
+        changed.run(write)?;
+        self.accept(changed, u64::MAX)
+    }
+
+    /// Adds an unfinished upload, or leaves the model unchanged.
+    pub fn stage(&mut self, at: &DfsPath, bytes: u64) -> Expected {
+        let mut changed = self.clone();
+        let mut place = changed.place(at)?;
+        let replaced = place.node().map_or(0, |node| node.usage()[0]);
+        let free = replaced + place.staged().min(bytes);
+        place
+            .dir
+            .uploads
+            .push((place.name, bytes, self.time + UPLOAD_TTL_MS));
+        self.accept(changed, free)
+    }
+
+    /// Takes a new state unless it exceeds a quota. `free` staged bytes do not count.
+    pub fn accept(&mut self, changed: Model, free: u64) -> Expected {
         let before = self.root.quotas();
         for (id, (quota, new)) in changed.root.quotas() {
             let old = before.get(&id).map_or(new, |(_, old)| *old);
             let exceeds =
                 |limit: Option<u64>, at: usize| limit.is_some_and(|it| new[at] > it.max(old[at]));
-            if exceeds(quota.bytes, 0) || exceeds(quota.entries, 1) {
+            let total = |usage: [u64; 3]| usage[0] + usage[2].saturating_sub(free);
+            let exceeds_total = quota
+                .bytes
+                .is_some_and(|it| total(new) > it.max(total(old)));
+            if exceeds_total || exceeds(quota.bytes, 0) || exceeds(quota.entries, 1) {
                 return Err(Code::NoSpace);
             }
         }
@@ -242,7 +297,7 @@ impl Model {
         }
     }
 
-    fn place(&mut self, at: &DfsPath) -> Expected<Place<'_>> {
+    pub fn place(&mut self, at: &DfsPath) -> Expected<Place<'_>> {
         let mut names: Vec<Name> = at.names().collect();
         let name = names.pop().expect("histories never name the root");
         let mut dir = self.root.dir()?;

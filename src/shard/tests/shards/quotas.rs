@@ -1,13 +1,16 @@
 //! Quotas across shards, and what the model of one shard does not reach.
 
+mod held;
+mod history;
+
 use crate::quotas::boundary::HOLD_MS;
-use crate::quotas::{Survey, correction, survey};
+use crate::quotas::{Survey, correction, review_history, survey};
 use crate::read::UserView;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::quotas::{QuotaTask, QuotaUpdate, index_key};
 use crate::state::write_batch::usage::ENTRIES_READ_MAX;
 use crate::testing::{
-    admin, ann, bob, mkdir, path, remove, rename, set_attrs, set_quota, undelete, write,
+    admin, ann, bob, mkdir, path, put, remove, rename, set_attrs, set_quota, undelete, write,
 };
 use crate::tests::content_support::stage;
 use crate::tests::shards::shard_set::{FIRST, ShardSet};
@@ -24,6 +27,18 @@ fn bytes(limit: u64) -> Quota {
         bytes: Some(limit),
         entries: None,
     }
+}
+
+fn entries(limit: u64) -> Quota {
+    Quota {
+        bytes: None,
+        entries: Some(limit),
+    }
+}
+
+/// Creates a file, or replaces all its content.
+fn sized(at: &str, size: usize) -> Op {
+    put(at, &"x".repeat(size), Precondition::Supersede)
 }
 
 /// Creates or resizes a sparse file.
@@ -73,6 +88,22 @@ impl ShardSet {
             panic!("{reason:?}")
         };
         (excess.holder, excess.used)
+    }
+
+    /// Reviews the history of the first shard, as its leader does, until nothing is left to do.
+    fn review(&mut self) {
+        let has_user_quotas = self.quota_survey(FIRST).owner_counts.is_some();
+        for _ in 0..2 {
+            let tasks = review_history(&self.state(FIRST), has_user_quotas).unwrap();
+            for task in tasks {
+                self.run_task(FIRST, task);
+            }
+        }
+        assert_eq!(
+            review_history(&self.state(FIRST), has_user_quotas).unwrap(),
+            []
+        );
+        self.check();
     }
 
     fn quota_survey(&self, shard: GroupId) -> Survey {

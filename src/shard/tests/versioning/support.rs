@@ -25,6 +25,8 @@ pub const LAYOUTS: [&[&str]; 4] = [&[], &["/b"], &["/b/d"], &["/b", "/b/d"]];
 /// Returns the tree with the directory `/b/d`. Without versioning, it would keep two old versions.
 pub fn tree(state: Versioning, shards: &[&str]) -> ShardSet {
     let mut set = ShardSet::new();
+    // So the checks cover the counters of owners.
+    set.count_owners();
     for dir in ["/b", "/b/d"] {
         set.op(mkdir(dir));
         set.op(chmod(dir, 0o777));

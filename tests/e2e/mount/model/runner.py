@@ -14,6 +14,7 @@ from e2e.harness import background, keys_of, opened, until, versions
 
 from .interfaces import S3, Cli, Fuse, Http
 from .tree import ADMIN, READ, SNAPSHOTS, WRITE, Directory, File, Rejected, Tree, User, usage_of
+from .versioned_tree import VersionedTree
 from .workload import CHUNK_BYTES, DIRECTORY_NAMES, SHARED_CHUNKS, WEIGHTS, NoCandidate, Workload
 
 ANN, BOB, EVE = User("ann", "staff"), User("bob", "staff"), User("eve", "others")
@@ -427,20 +428,27 @@ class Runner:
             assert _brief(self.admin.read(path)) == _brief(file.data), path
 
     def _compare_quotas(self):
-        entries = dict(self.tree.root.walk())
-        expected = {
-            user.name: usage_of([entry for entry in entries.values() if entry.owner == user])
-            for user in (ANN, BOB, EVE)
-        }
-        for path, entry in entries.items():
+        expected = {user.name: usage_of(self.tree.root, user) for user in (ANN, BOB, EVE)}
+        for path, entry in self.tree.root.walk():
             if isinstance(entry, Directory) and entry.has_quota:
-                expected[self.admin.remote(path)] = usage_of([it for below, it in entry.walk() if below])
+                expected[self.admin.remote(path)] = usage_of(entry)
+
+        def agrees(quota, current, entries, old):
+            # How much an old version shares with the next depends on the interface that wrote that.
+            versions_max = old if isinstance(self.tree, VersionedTree) else 0
+            return (
+                (quota["current_bytes"], quota["entries"]) == (current, entries)
+                and quota["version_bytes"] <= versions_max
+                and quota["bytes"] == current + quota["version_bytes"] + quota["upload_bytes"]
+            )
 
         def has_converged():
             quotas = self.cluster.json("quota", "ls")["quotas"]
-            actual = [(it["path"] or it["user"], (it["bytes"], it["entries"])) for it in quotas]
-            print("quota ls ->", actual)
-            return sorted(actual) == sorted(expected.items())
+            print("quota ls ->", quotas)
+            names = [it["path"] or it["user"] for it in quotas]
+            return sorted(names) == sorted(expected) and all(
+                agrees(quota, *expected[name]) for name, quota in zip(names, quotas, strict=True)
+            )
 
         until(has_converged, f"the usage of the quotas is {expected}", interval=0.25)
 

@@ -151,9 +151,21 @@ def _matches(name, entry, conditions):
     )
 
 
-def usage_of(entries):
-    """Returns the bytes and the number of entries that count against a quota."""
-    return sum(len(entry.data) for entry in entries if isinstance(entry, File)), len(entries)
+def usage_of(top, owner=None):
+    """Returns the current bytes, the entries, and the sizes of the old versions below a directory.
+
+    With `owner`, returns those of that user, for whom the directory counts too.
+    """
+    files = [file for _, file in top.histories()]
+    directories = [it for path, it in top.walk() if isinstance(it, Directory) and (path or owner)]
+
+    def owned(entries):
+        return [it for it in entries if owner in (None, it.owner)]
+
+    def size(versions):
+        return sum(len(it.data or b"") for it in owned(versions))
+
+    return size(files), len(owned(files + directories)), size(old for it in files for old in it.history)
 
 
 class Tree:

@@ -2,6 +2,7 @@
 
 use super::files::hold;
 use super::recorder::Recorder;
+use crate::quotas::review_history;
 use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::cross_shard::Staging;
@@ -161,6 +162,20 @@ pub fn quotas(log: &mut Recorder) {
         is_complete: true,
     };
     log.task("correct the counters", MaintenanceTask::Quotas(correct));
+    log.set.client.user = admin();
+    log.op("mkdir /r", mkdir("/r"));
+    let limits = Quota {
+        bytes: Some(1),
+        entries: None,
+    };
+    log.op("limit /r", set_quota("/r", limits));
+    for text in ["a", "b", "c"] {
+        log.op("replace /r/f", put("/r/f", text, Supersede));
+    }
+    let tasks = review_history(&log.set.state(FIRST), true).unwrap();
+    for task in tasks {
+        log.task("review the history", task);
+    }
 }
 
 pub fn snapshots(log: &mut Recorder) {

@@ -48,7 +48,7 @@ function Remove({ path, entry, onClose }) {
     const name = visible(entry.name);
     if (isMarked && isDirectory) show({ text: `Deleted the files in ${name}. It stays, with their versions.` });
     else if (isMarked) show({ text: `Deleted ${name}. Its versions are kept; undelete it under Trash.` });
-    else if (kept) show({ text: `Deleted ${name}. It stays in the trash for ${duration(kept)}.` });
+    else if (kept) show({ text: `Deleted ${name}. It stays in the trash for up to ${duration(kept)}.` });
     else show({ text: `Deleted ${name} for good.` });
   }
   const consequence =

@@ -6,6 +6,7 @@ import { filesLink } from "../lib/route.js";
 import { html, useLoad, useState } from "../lib/ui.js";
 import { Button, Card, Empty, Loaded, Meter, Name, Table } from "../parts/widgets.js";
 
+const HEADINGS = ["Directory or user", "Size", "Entries", "Versions", "Uploads", "History"];
 const PAGE_ROWS = 50;
 /** A listing asks every shard. */
 const INTERVAL_MS = 30_000;
@@ -36,6 +37,9 @@ const row = (it) => html`<tr>
   }</td>
   <td>${usage("Size", bytes, it.bytes, it.max_bytes)}</td>
   <td>${usage("Entries", count, it.entries, it.max_entries)}</td>
+  <td>${bytes(it.version_bytes)}</td>
+  <td>${bytes(it.upload_bytes)}</td>
+  <td>${bytes(it.history_bytes)}</td>
 </tr>`;
 
 export function Quotas({ me }) {
@@ -48,7 +52,7 @@ export function Quotas({ me }) {
   const more = html`<${Button} onClick=${() => setLimit(limit + PAGE_ROWS)}>Show more<//>`;
   const list = (quotas) =>
     quotas.length
-      ? html`<${Table} label="Quotas" headings=${["Directory or user", "Size", "Entries"]}>
+      ? html`<${Table} label="Quotas" headings=${HEADINGS}>
           ${quotas.slice(0, limit).map(row)}
         <//>${quotas.length > limit && more}`
       : html`<${Empty} icon="quotas" title="No quotas">

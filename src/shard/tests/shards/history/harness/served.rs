@@ -158,6 +158,9 @@ fn note_validator(seen: &mut SeenValidators, tree: &TreeRecords, top: &str, info
             // It lists the erased old versions, which no snapshot shows.
             let mut attrs = file.attrs.clone();
             attrs.extensions.take::<dfs_core::types::ErasedVersions>();
+            attrs
+                .extensions
+                .take::<crate::schema::usage::VersionBytes>();
             subtree.extend(codec::encode(&(below, attrs, file.etag(), &file.content)));
         }
     }
