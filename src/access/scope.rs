@@ -1,5 +1,6 @@
 //! Pure: how a credential restricts the rights of its user.
 
+use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, KeyAction};
 use serde::{Deserialize, Serialize};
 
@@ -42,5 +43,90 @@ impl KeyActions {
     /// Returns whether the set has an action.
     pub fn contains(self, action: KeyAction) -> bool {
         self.with(action) == self
+    }
+
+    /// Returns the actions of a new key whose creator names none. A key with a prefix or an expiry is
+    /// limited, and a setting that it changed would outlast it.
+    pub fn default_for(prefix: &DfsPath, expires: bool) -> KeyActions {
+        if prefix.is_root() && !expires {
+            return KeyActions::ALL;
+        }
+        let withheld = KeyActions(0)
+            .with(KeyAction::Settings)
+            .with(KeyAction::Bypass);
+        KeyActions(KeyActions::ALL.0 & !withheld.0)
+    }
+
+    /// Parses the names of actions. The names `all` and `default` stand for several.
+    ///
+    /// # Errors
+    /// `usage` for an unknown name, or none.
+    pub fn parse(names: &[String], default: KeyActions) -> Result<KeyActions> {
+        let invalid = |why: String| {
+            let known = KeyActions::ALL.names().join(", ");
+            Error::usage(why).hint(format!("choose from {known}, default and all"))
+        };
+        if names.is_empty() {
+            return Err(invalid("a key needs at least one action".into()));
+        }
+        names.iter().try_fold(KeyActions(0), |set, name| {
+            let action = KeyAction::ALL.into_iter().find(|it| it.name() == name);
+            match (action, name.as_str()) {
+                (Some(action), _) => Ok(set.with(action)),
+                (None, "default") => Ok(KeyActions(set.0 | default.0)),
+                (None, "all") => Ok(KeyActions::ALL),
+                (None, _) => Err(invalid(format!("unknown action `{name:.64}`"))),
+            }
+        })
+    }
+
+    /// Returns the actions that both sets have.
+    pub fn intersection(self, other: KeyActions) -> KeyActions {
+        KeyActions(self.0 & other.0)
+    }
+
+    /// Returns whether `other` has every action of this set.
+    pub fn is_subset(self, other: KeyActions) -> bool {
+        self.intersection(other) == self
+    }
+
+    /// Returns whether no action of the set changes anything.
+    pub fn is_read_only(self) -> bool {
+        self.is_subset(KeyActions::READ_ONLY)
+    }
+
+    /// Returns the names of the actions, in order.
+    pub fn names(self) -> Vec<&'static str> {
+        let own = KeyAction::ALL.into_iter().filter(|it| self.contains(*it));
+        own.map(KeyAction::name).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limited_key_changes_no_settings_unless_asked() {
+        let root = &DfsPath::root();
+        assert_eq!(KeyActions::default_for(root, false), KeyActions::ALL);
+        let limited = KeyActions::default_for(root, true);
+        let prefix = &DfsPath::parse("/a").unwrap();
+        assert_eq!(KeyActions::default_for(prefix, false), limited);
+        assert_eq!(
+            limited.names().join(","),
+            "read,list,write,delete,erase,share,retain"
+        );
+        let parse = |text: &str| {
+            let names = Vec::from_iter(text.split_whitespace().map(String::from));
+            KeyActions::parse(&names, limited).ok()
+        };
+        assert_eq!(
+            parse("settings default"),
+            Some(limited.with(KeyAction::Settings))
+        );
+        assert_eq!(parse("list read"), Some(KeyActions::READ_ONLY));
+        assert_eq!(parse("all"), Some(KeyActions::ALL));
+        assert_eq!([parse(""), parse("all admin")], [None, None]);
     }
 }

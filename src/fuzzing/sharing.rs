@@ -18,9 +18,10 @@ use dfs_proto::watch::{
 };
 use dfs_proto::{
     AccessKey, AccountRequest, AccountResponse, AdminRequest, AdminResponse, ByteRange,
-    ClientRequest, ClientResponse, ControlRequest, FileLocation, Held, KeyInfo, KeyScope, LeaseOp,
-    LeaseTarget, LockInfo, LockPage, LockQuery, LockResponse, LockScope, LockToken, NewKey,
-    NodeAddress, Op, RangeMode, RateLimits, StatTag, TokenInfo, TokenRole, UserChange,
+    ClientRequest, ClientResponse, ControlRequest, FileLocation, Held, KeyActions, KeyInfo,
+    KeyScope, LeaseOp, LeaseTarget, LockInfo, LockPage, LockQuery, LockResponse, LockScope,
+    LockToken, NewKey, NodeAddress, Op, RangeMode, RateLimits, StatTag, TokenInfo, TokenRole,
+    UserChange,
 };
 use dfs_root::{CaChange, RootCommand};
 
@@ -100,7 +101,7 @@ pub(crate) fn access_key() -> AccessKey {
         sealed_secret: Bytes::from_static(&[1; 69]),
         scope: KeyScope {
             prefix: path("/d"),
-            read_only: true,
+            actions: KeyActions::READ_ONLY,
             admin: false,
             expires: Some(WallTime(90_000)),
         },
@@ -290,7 +291,7 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
         nonce: [3; 16],
         user: Some("ann".into()),
         prefix: DfsPath::root(),
-        read_only: true,
+        actions: KeyActions::READ_ONLY,
         ttl_ms: Some(TTL_MS),
     };
     let id = access_key().id;

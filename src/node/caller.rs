@@ -124,10 +124,19 @@ impl Caller {
             name: self.user.clone(),
             is_in_lock_group: self.is_in_lock_group,
             role: self.context.role.clone(),
-            scope: self.context.anonymous_scope.clone(),
+            scope: self.scope(),
             facts: self.context.facts.clone(),
             time: self.context.time,
         }
+    }
+
+    /// Returns the restriction of the caller's credential; `None`: it is a certificate.
+    pub fn scope(&self) -> Option<Scope> {
+        let of_key = self.key.as_ref().map(|key| Scope {
+            prefix: key.scope.prefix.clone(),
+            actions: key.scope.actions,
+        });
+        of_key.or_else(|| self.context.anonymous_scope.clone())
     }
 
     /// Describes the caller's read of these paths, for the check against write delegations.

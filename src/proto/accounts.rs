@@ -3,6 +3,7 @@
 
 use crate::ca::Reissued;
 use bytes::Bytes;
+use dfs_access::KeyActions;
 use dfs_core::types::{CaGeneration, DfsPath, Extension, Gid, SecretKey, Uid, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +47,7 @@ pub struct AccessKey {
 pub struct KeyScope {
     /// The key works only at and below this path.
     pub prefix: DfsPath,
-    pub read_only: bool,
+    pub actions: KeyActions,
     /// The key has its user's rights as an administrator.
     pub admin: bool,
     /// `None`: never.
@@ -58,7 +59,7 @@ impl KeyScope {
     pub fn is_within(&self, other: &KeyScope) -> bool {
         let ends_in_time = |end| self.expires.is_some_and(|own| own <= end);
         self.prefix.is_at_or_below(&other.prefix)
-            && (self.read_only || !other.read_only)
+            && self.actions.is_subset(other.actions)
             && (other.admin || !self.admin)
             && other.expires.is_none_or(ends_in_time)
     }
@@ -114,7 +115,7 @@ pub struct NewKey {
     /// `None`: the caller. Only an administrator may name another user.
     pub user: Option<String>,
     pub prefix: DfsPath,
-    pub read_only: bool,
+    pub actions: KeyActions,
     /// Lifetime in milliseconds; `None`: unlimited.
     pub ttl_ms: Option<u64>,
 }
@@ -125,7 +126,7 @@ impl std::fmt::Debug for NewKey {
         f.debug_struct("NewKey")
             .field("user", &self.user)
             .field("prefix", &self.prefix)
-            .field("read_only", &self.read_only)
+            .field("actions", &self.actions)
             .field("ttl_ms", &self.ttl_ms)
             .finish_non_exhaustive()
     }
@@ -233,11 +234,11 @@ mod tests {
                 nonce: [9; 16],
                 user: None,
                 prefix: DfsPath::root(),
-                read_only: true,
+                actions: KeyActions::READ_ONLY,
                 ttl_ms: Some(7),
             },
         }));
-        let expected = [&[6, 1, b'i', 1, b's'][..], &[9; 16], &[0, 1, b'/', 1, 1, 7]];
+        let expected = [&[6, 1, b'i', 1, b's'][..], &[9; 16], &[0, 1, b'/', 3, 1, 7]];
         assert!(codec::encode(&request).ends_with(&expected.concat()));
     }
 }

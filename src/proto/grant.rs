@@ -1,6 +1,7 @@
 //! Pure: how a gateway names the caller of a request that a bucket policy has allowed.
 
 use crate::accounts::KeyScope;
+use dfs_access::KeyActions;
 use dfs_core::types::{DfsPath, Uid};
 
 /// Lends the permissions of a bucket's owner, within the bucket. Its text takes the place of a
@@ -40,7 +41,7 @@ impl BucketGrant {
         };
         Some(KeyScope {
             prefix: prefix.clone(),
-            read_only: of_key.is_some_and(|scope| scope.read_only),
+            actions: of_key.map_or(KeyActions::ALL, |scope| scope.actions),
             admin: false,
             expires: of_key.and_then(|scope| scope.expires),
         })
@@ -65,7 +66,7 @@ mod tests {
         let grant = BucketGrant::parse("=7,K,/s3/b").unwrap();
         let scope = |prefix, admin| KeyScope {
             prefix: DfsPath::parse(prefix).unwrap(),
-            read_only: true,
+            actions: KeyActions::READ_ONLY,
             admin,
             expires: None,
         };

@@ -125,6 +125,7 @@ pub use cluster::view::{
     AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName, NodeState,
     RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
 };
+pub use dfs_access::KeyActions;
 pub use grant::BucketGrant;
 pub use peer::bulk::{
     BulkRequest, BulkResponse, GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences,

@@ -46,7 +46,7 @@ impl RootBatch<'_> {
             };
             if !key.scope.is_within(&parent.scope) {
                 let why = format!("access key {id} cannot create a key with more rights");
-                let hint = "keep within its prefix and its expiry, and read-only if it is";
+                let hint = "keep within its prefix, its actions and its expiry";
                 return reject(Code::Denied, why, hint);
             }
         }

@@ -12,7 +12,7 @@ use dfs_core::config::units::parse_duration;
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, SecretKey, WallTime};
 use dfs_json::{KeyJson, Time};
-use dfs_proto::{ImportedKey, KeyInfo, NewKey};
+use dfs_proto::{ImportedKey, KeyActions, KeyInfo, NewKey};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,6 +25,12 @@ dfs key create
 
 # Create a key with which bob can read /reports for 30 days
 dfs key create --user bob --prefix /reports --read-only --ttl 720h
+
+# Create a key that can only upload
+dfs key create --prefix /s3/inbox --actions write
+
+# Create a key for an application that configures its own bucket
+dfs key create --prefix /s3/photos --actions default,settings
 
 # Import a key of another S3 store, so that its application can keep it
 dfs key create --user bob --access-key bob-backups --secret-file secret.txt";
@@ -83,6 +89,8 @@ enum Verb {
 ///
 /// A key acts as its user, within the limits that are given here. A user has at most 32 keys.
 ///
+/// By default a key has all actions, but one with --prefix or --ttl lacks `settings` and `bypass`.
+///
 /// With --access-key, an administrator imports a key of another S3 store. Its secret is not shown.
 /// The same command can be repeated; it exits with 4 if a different key has that id.
 #[derive(clap::Args)]
@@ -94,8 +102,17 @@ struct Create {
     /// Limit the key to this path and everything below it
     #[arg(long, value_name = "PATH", default_value = "/", value_parser = paths::remote())]
     prefix: String,
-    /// Allow no changes with the key
-    #[arg(long)]
+    /// What the key may do, separated by commas: read, list, write, delete, erase, share, retain,
+    /// bypass, settings, default or all
+    #[arg(
+        long,
+        value_name = "ACTION",
+        value_delimiter = ',',
+        default_value = "default"
+    )]
+    actions: Vec<String>,
+    /// Allow no changes with the key, like --actions read,list
+    #[arg(long, conflicts_with = "actions")]
     read_only: bool,
     /// How long the key works (default: until it is removed)
     #[arg(long, value_name = "DUR", value_parser = parse_duration)]
@@ -134,11 +151,17 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 async fn create(args: Create, cx: &Context) -> Outcome {
+    let prefix = DfsPath::parse(&args.prefix)?;
+    let default = if args.read_only {
+        KeyActions::READ_ONLY
+    } else {
+        KeyActions::default_for(&prefix, args.ttl.is_some())
+    };
     let new = NewKey {
         nonce: cx.env.rng.bytes16(),
         user: args.user,
-        prefix: DfsPath::parse(&args.prefix)?,
-        read_only: args.read_only,
+        prefix,
+        actions: KeyActions::parse(&args.actions, default)?,
         ttl_ms: (args.ttl).map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
     };
     if let Some((id, secret_file)) = args.access_key.zip(args.secret_file) {
@@ -214,7 +237,11 @@ fn table(keys: &[KeyInfo], now: WallTime) -> Table {
     let mut table = Table::new(&["KEY", "USER", "PREFIX", "ACCESS", "CREATED", "EXPIRES"]);
     for key in keys {
         let scope = &key.scope;
-        let access = if scope.read_only { "read" } else { "write" };
+        let access = if scope.actions == KeyActions::ALL {
+            "all".to_owned()
+        } else {
+            scope.actions.names().join(",")
+        };
         table.row(vec![
             key.id.clone(),
             key.user.clone(),

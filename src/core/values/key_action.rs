@@ -21,7 +21,8 @@ pub enum KeyAction {
     Retain,
     /// Bypass governance mode, and release legal holds.
     Bypass,
-    /// Change the settings, permissions and snapshots of directories and buckets.
+    /// Change the settings, permissions and snapshots of directories and buckets. Without a prefix,
+    /// also manage keys and administer the cluster.
     Settings,
 }
 

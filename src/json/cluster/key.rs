@@ -17,6 +17,10 @@ pub struct KeyJson<'a> {
     user: &'a str,
     /// The key works only at and below this path.
     prefix: &'a str,
+    /// What the key may do, within the rights of its user.
+    #[schema(value_type = Vec<String>)]
+    actions: Vec<&'static str>,
+    /// None of its actions changes anything.
     read_only: bool,
     /// The key has an administrator's rights.
     admin: bool,
@@ -36,7 +40,8 @@ impl<'a> KeyJson<'a> {
             secret_key: None,
             user: &key.user,
             prefix: key.scope.prefix.as_str(),
-            read_only: key.scope.read_only,
+            actions: key.scope.actions.names(),
+            read_only: key.scope.actions.is_read_only(),
             admin: key.scope.admin,
             created: Time::exact(key.created).to_string(),
             expires: (key.scope.expires).map(|at| Time::exact(at).to_string()),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{CaGeneration, GroupId, SecretKey, WallTime};
+use dfs_core::types::{CaGeneration, GroupId, KeyAction, SecretKey, WallTime};
 use dfs_identity::{AccessKeyCipher, access_key_id};
 use dfs_net::Peer;
 use dfs_proto::{AccessKey, ImportedKey, KeyInfo, KeyScope, NewKey, call, key_id};
@@ -181,8 +181,8 @@ impl Auth {
             return Ok(());
         };
         let deny = |why: &str, hint: &str| Err(Error::new(Code::Denied, why).hint(hint));
-        if key.scope.read_only || !key.scope.prefix.is_root() {
-            let why = "a key that is read-only or has a prefix cannot give a user access";
+        if !key.scope.actions.contains(KeyAction::Settings) || !key.scope.prefix.is_root() {
+            let why = "a key with a prefix or without `settings` cannot give a user access";
             return deny(why, "use another key, or an identity");
         }
         self.cluster.catch_up_with_root().await?;
@@ -297,7 +297,7 @@ impl Auth {
 fn scope_of(new: &NewKey, admin: bool, created: WallTime) -> KeyScope {
     KeyScope {
         prefix: new.prefix.clone(),
-        read_only: new.read_only,
+        actions: new.actions,
         admin,
         expires: (new.ttl_ms).map(|ms| WallTime(created.0.saturating_add_unsigned(ms))),
     }

@@ -21,7 +21,7 @@ use dfs_identity::{
     NODE_DAYS, NodeFiles, NodeMeta, Validity,
 };
 use dfs_net::ListenSocket;
-use dfs_proto::{AccessKey, KeyScope, NodeAddress};
+use dfs_proto::{AccessKey, KeyActions, KeyScope, NodeAddress};
 use dfs_ring::weight_of;
 use dfs_root::{CaRecord, FirstCredentials, TokenRecord};
 use dfs_store::reserve::Reserve;
@@ -271,7 +271,7 @@ fn first_credentials(
             sealed_secret: cipher.seal(&*env.rng, Uid(0), id, secret).into(),
             scope: KeyScope {
                 prefix: DfsPath::root(),
-                read_only: false,
+                actions: KeyActions::ALL,
                 admin: true,
                 expires: None,
             },

@@ -78,7 +78,7 @@ fn ensure_no_prefix(scope: &KeyScope) -> Result<()> {
 }
 
 fn ensure_writable(scope: &KeyScope) -> Result<()> {
-    if scope.read_only {
+    if scope.actions.is_read_only() {
         Err(denied("the access key is read-only"))
     } else {
         Ok(())

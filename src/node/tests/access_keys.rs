@@ -13,7 +13,7 @@ use dfs_net::Peer;
 use dfs_proto::delegation::{DelegationRequest, DelegationToken};
 use dfs_proto::{
     AccountRequest, AccountResponse, AdminRequest, AttrChanges, ClientRequest, ClientResponse,
-    ImportedKey, NewKey, NewUser, Op, RequestHeader, TokenRole, UserChange, key_id,
+    ImportedKey, KeyActions, NewKey, NewUser, Op, RequestHeader, TokenRole, UserChange, key_id,
 };
 use dfs_root::RootCommand;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn new_key(nonce: u8, prefix: &str) -> NewKey {
         nonce: [nonce; 16],
         user: None,
         prefix: path(prefix),
-        read_only: false,
+        actions: KeyActions::ALL,
         ttl_ms: None,
     }
 }
@@ -40,7 +40,7 @@ async fn send(node: &Node, caller: &Caller, request: ClientRequest) -> Result<Cl
 /// Returns a header that names a new key of the first administrator.
 pub(super) async fn header_of_read_only_key(node: &Node) -> RequestHeader {
     let new = NewKey {
-        read_only: true,
+        actions: KeyActions::READ_ONLY,
         ..new_key(1, "/")
     };
     header_of(&holder(node, new).await.key.unwrap().id)
@@ -148,7 +148,7 @@ fn the_holder_of_a_key_stays_within_its_scope() {
         let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
         let node = &process.node;
         let mut read_only = new_key(1, "/");
-        read_only.read_only = true;
+        read_only.actions = KeyActions::READ_ONLY;
         let callers = [
             holder(node, read_only).await,
             holder(node, new_key(2, "/a")).await,

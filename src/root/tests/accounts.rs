@@ -2,7 +2,7 @@
 
 use super::*;
 use dfs_core::types::CaGeneration;
-use dfs_proto::{AccessKey, KeyScope, RateLimits, UserAccount, UserChange};
+use dfs_proto::{AccessKey, KeyActions, KeyScope, RateLimits, UserAccount, UserChange};
 
 fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
@@ -47,7 +47,7 @@ fn access_key(id: &str, parent: Option<&str>) -> AccessKey {
         sealed_secret: Bytes::from_static(b"sealed"),
         scope: KeyScope {
             prefix: DfsPath::parse("/a/b").unwrap(),
-            read_only: true,
+            actions: KeyActions::READ_ONLY,
             admin: false,
             expires: Some(WallTime(100)),
         },
@@ -153,7 +153,7 @@ fn a_key_never_creates_a_wider_key() {
     let widenings: [fn(&mut KeyScope); 6] = [
         |it| it.prefix = DfsPath::parse("/a").unwrap(),
         |it| it.prefix = DfsPath::parse("/a/bc").unwrap(),
-        |it| it.read_only = false,
+        |it| it.actions = KeyActions::ALL,
         |it| it.admin = true,
         |it| it.expires = Some(WallTime(101)),
         |it| it.expires = None,

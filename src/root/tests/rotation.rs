@@ -3,7 +3,7 @@
 use super::*;
 use dfs_core::types::{CaGeneration, ClusterIncarnation};
 use dfs_proto::ca::{CaState, OLDER_CAS_MAX, Step, TrustedCa};
-use dfs_proto::{AccessKey, EventQuery, KeyScope};
+use dfs_proto::{AccessKey, EventQuery, KeyActions, KeyScope};
 
 fn command(change: CaChange) -> RootCommand {
     RootCommand::Ca {
@@ -19,7 +19,7 @@ fn add_key(ca: u32, id: &str) -> RootCommand {
         sealed_secret: Bytes::from_static(b"old"),
         scope: KeyScope {
             prefix: DfsPath::root(),
-            read_only: false,
+            actions: KeyActions::ALL,
             admin: false,
             expires: None,
         },

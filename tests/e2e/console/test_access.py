@@ -70,7 +70,7 @@ def test_a_read_only_key_with_a_prefix_only_reads_its_directory(cluster, open_co
 
 def test_a_new_key_is_shown_once_and_works_until_it_is_removed(cluster, open_console, directory):
     # The new key must not outlast this one, whatever the dialog's default.
-    console = open_console(cluster.nodes[0], cluster.key("--ttl", "2h"))
+    console = open_console(cluster.nodes[0], cluster.key("--ttl", "2h", "--actions", "all"))
     console.go("Keys")
     console.button("New key").click()
     console.dialog.get_by_label("Path").fill(directory)

@@ -47,7 +47,7 @@ def test_a_deleted_file_is_found_in_a_snapshot_of_an_ancestor(cluster, open_cons
     cluster.dfs("chmod", "600", path)
     cluster.dfs("snapshot", "create", directory, "monday")
     cluster.dfs("rm", "--purge", path)
-    for flags, buttons in [(["--read-only"], 0), ([], 1)]:
+    for flags, buttons in [(["--read-only"], 0), (["--actions", "all"], 1)]:
         console = open_console(cluster.nodes[0], cluster.key("--prefix", directory, *flags))
         console.browse(f"{directory}/sub")
         console.button("Snapshots").click()

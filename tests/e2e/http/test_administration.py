@@ -54,7 +54,8 @@ def test_only_the_unlimited_key_of_an_administrator_administers(new_cluster):
     cluster.dfs("config", "set", "http_enrollment", "yes")
     call(cluster, 200, "POST", "/v1/users", {"name": "bob"})
     call(cluster, 200, "POST", "/v1/groups", {"name": "staff"})
-    keys = [cluster.key(user="eve"), cluster.key("--read-only"), cluster.key("--prefix", "/a")]
+    keys = [cluster.key(user="eve"), cluster.key("--read-only"), cluster.key("--ttl", "1h")]
+    keys.append(cluster.key("--prefix", "/a", "--actions", "all"))
     # All that a form on another site can make a browser send.
     forged = {"authorization": None, "cookie": f"dfs.token={cluster.admin_key.bearer}"}
     for request in REQUESTS:

@@ -34,6 +34,10 @@ def test_a_key_creates_no_wider_key(cluster, directory):
         assert cluster.api("POST", "/v1/keys", narrower | wider, key=key).status == 403, wider
     for bad in ({"admin": True}, {"ttl": "soon"}, {"prefix": "/a/../b"}):
         assert cluster.api("POST", "/v1/keys", narrower | bad, key=key).status == 400, bad
+    assert me["key"]["actions"] == ["read", "list", "write", "delete", "erase", "share", "retain"]
+    for actions, status in [(["write"], 201), (["default", "settings"], 403), (["other"], 400), ([], 400)]:
+        chosen = narrower | {"read_only": False, "actions": actions}
+        assert cluster.api("POST", "/v1/keys", chosen, key=key).status == status, actions
     created = cluster.api("POST", "/v1/keys", narrower, key=key)
     assert created.status == 201
     child = Key(created.json()["access_key"], created.json()["secret_key"])

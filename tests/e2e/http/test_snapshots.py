@@ -77,7 +77,7 @@ def test_a_key_reaches_only_the_snapshots_in_its_scope(cluster, directory):
     inner = f"{directory}/inner"
     cluster.api("PUT", f"/v1/dirs{inner}")
     cluster.api("PUT", f"/v1/files{inner}/f", b"x")
-    scoped = cluster.key("--prefix", inner)
+    scoped = cluster.key("--prefix", inner, "--actions", "default,settings")
     reader = cluster.key("--read-only")
     assert cluster.api("POST", f"/v1/snapshots{directory}?name=s").status == 201
     assert cluster.api("POST", f"/v1/snapshots{inner}?name=s", key=scoped).status == 201

@@ -107,6 +107,9 @@ async fn rotate(
             .send(CaRequest::RotateCompromised { operator_key })
             .await?;
         cx.advise("all access keys, tokens and join secrets are revoked")?;
+        cx.advise(
+            "what they have shared stays: check `dfs access --public /`, and bucket policies",
+        )?;
     } else if status.step.is_none() {
         operator.send(CaRequest::Rotate).await?;
     }

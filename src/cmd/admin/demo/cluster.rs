@@ -9,7 +9,7 @@ use dfs_core::types::DfsPath;
 use dfs_env::Env;
 use dfs_identity::Identity;
 use dfs_net::ClientTls;
-use dfs_proto::{ClusterStatus, NewKey, TokenRole};
+use dfs_proto::{ClusterStatus, KeyActions, NewKey, TokenRole};
 use futures::future::try_join_all;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -111,7 +111,7 @@ async fn create_key(client: &Client, nonce: [u8; 16]) -> Outcome<(String, String
         nonce,
         user: None,
         prefix: DfsPath::root(),
-        read_only: false,
+        actions: KeyActions::ALL,
         ttl_ms: None,
     });
     let (key, secret) = client.admin().call(request).await?;

@@ -9,8 +9,9 @@ use crate::request::url::{Named, NoQuery, Params};
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
+use dfs_client::access::KeyActions;
 use dfs_client::types::DfsPath;
-use dfs_client::{Error, NewKey, admin};
+use dfs_client::{Error, NewKey, Result, admin};
 use dfs_gateway_server::Gateway;
 use dfs_json::values::parse_ms;
 use dfs_json::{CallerJson, KeyJson, KeysJson};
@@ -55,7 +56,7 @@ pub(super) struct KeysQuery {
 
 /// List access keys
 ///
-/// An administrator gets those of all users. Needs a key that may write and has no prefix.
+/// An administrator gets those of all users. Needs a key with `settings` and no prefix.
 #[utoipa::path(
     get, path = "/v1/keys", tag = "keys",
     params(KeysQuery),
@@ -82,10 +83,26 @@ pub(super) struct NewKeyJson {
     user: Option<String>,
     /// Limits the key to this path and everything below it. Default: `/`.
     prefix: Option<String>,
+    /// Any of `read`, `list`, `write`, `delete`, `erase`, `share`, `retain`, `bypass`, `settings`, `default`
+    /// and `all`. Default: those of the request's key; with a prefix or a ttl, not `settings` and `bypass`.
+    actions: Option<Vec<String>>,
+    /// Stands for the actions `read` and `list`.
     #[serde(default)]
     read_only: bool,
     /// How long the key works, such as `720h`. Default: until it is removed.
     ttl: Option<String>,
+}
+
+impl NewKeyJson {
+    fn actions(&self, prefix: &DfsPath, of_creator: KeyActions) -> Result<KeyActions> {
+        let default = KeyActions::default_for(prefix, self.ttl.is_some()).intersection(of_creator);
+        match (&self.actions, self.read_only) {
+            (None, false) => Ok(default),
+            (None, true) => Ok(KeyActions::READ_ONLY),
+            (Some(names), false) => KeyActions::parse(names, default),
+            (Some(_), true) => Err(Error::usage("\"read_only\" excludes \"actions\"")),
+        }
+    }
 }
 
 /// Create an access key
@@ -106,11 +123,13 @@ pub(super) async fn create_key(
     content: Content,
 ) -> Reply {
     let body = JsonBody::<NewKeyJson>::read(content, &caller.key).await?;
+    let prefix = DfsPath::parse(body.value.prefix.as_deref().unwrap_or("/"))?;
+    let actions = body.value.actions(&prefix, caller.key.scope().actions)?;
     let request = admin::CreateKey(NewKey {
         nonce: gateway.env().rng.bytes16(),
         user: body.value.user,
-        prefix: DfsPath::parse(body.value.prefix.as_deref().unwrap_or("/"))?,
-        read_only: body.value.read_only,
+        prefix,
+        actions,
         ttl_ms: body.value.ttl.as_deref().map(parse_ms).transpose()?,
     });
     let (key, secret) = caller.client().admin().call(request).await?;
@@ -121,7 +140,7 @@ pub(super) async fn create_key(
 /// Remove an access key
 ///
 /// Also removes the keys that were created with it. All nodes reject them within 5 seconds. Needs a
-/// key that may write and has no prefix.
+/// key with `settings` and no prefix.
 #[utoipa::path(
     delete, path = "/v1/keys/{access_key}", tag = "keys",
     params(("access_key" = String, Path, description = "The key to remove.")),

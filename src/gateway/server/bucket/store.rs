@@ -285,7 +285,7 @@ impl Buckets {
         if !owns(key, &attrs) || key.is_grant() {
             return Err(not_owner(bucket));
         }
-        if key.scope().read_only {
+        if key.scope().actions.is_read_only() {
             let error = Error::new(Code::Denied, "the access key is read-only");
             return Err(error.hint("use another key"));
         }

@@ -363,7 +363,8 @@ fn new_key(name: &'static str, id: &str, new: &NewKey) -> Action {
     let args = json!({
         "key": key_id::is_valid(id).then_some(id),
         "user": new.user,
-        "read_only": new.read_only,
+        "actions": new.actions.names(),
+        "read_only": new.actions.is_read_only(),
         "ttl_ms": new.ttl_ms,
     });
     Action::act(name, args).at(&new.prefix)

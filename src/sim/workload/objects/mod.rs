@@ -15,6 +15,7 @@ use crate::workload::batch;
 use crate::workload::cross_shard_rename::{path, pause};
 use crate::workload::edits::toggle_shard;
 use crate::workload::recorder::Recorder;
+use dfs_client::access::KeyActions;
 use dfs_client::{Client, OpIds, admin};
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{Policy, Xattrs};
@@ -60,7 +61,7 @@ pub async fn prepare(admin: &Client, objects: &Objects) -> Result<()> {
         nonce: [1; 16],
         user: None,
         prefix: dir,
-        read_only: false,
+        actions: KeyActions::ALL,
         ttl_ms: None,
     });
     let (key, secret) = admin.admin().call(create).await?;

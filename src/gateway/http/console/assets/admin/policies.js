@@ -79,7 +79,7 @@ function Policy({ me, path }) {
     return from ? html`inherited from <a href=${policyLink(from)}><${Name} of=${from} /></a>` : "default";
   }
   function cards({ policy, entry }) {
-    const mayChange = me.mayWrite && entry.kind === "dir" && (me.admin || entry.owner === me.user);
+    const mayChange = me.mayConfigure && entry.kind === "dir" && (me.admin || entry.owner === me.user);
     const row = ([key, [label, note, unit]]) => html`<tr>
       <td class="wide">${label}<small>${note}</small></td>
       <td><strong>${exact(policy[key].value, unit)}</strong></td>

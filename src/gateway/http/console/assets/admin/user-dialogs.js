@@ -5,7 +5,7 @@ import { exact, plural } from "../lib/format.js";
 import { html, useLoad, useState } from "../lib/ui.js";
 import { Check, Dialog, Field, Options, Secret, show } from "../parts/dialog.js";
 import { Choice, Notice } from "../parts/widgets.js";
-import { NewKey } from "../views/keys.js";
+import { ActionFields, NewKey, actionsOf } from "../views/keys.js";
 
 const LIFETIMES = [["24h", "In 1 day"], ["7d", "In 7 days"], ["30d", "In 30 days"]];
 const KEY_LIFETIMES = [["", "Never"], ...LIFETIMES, ["365d", "In 1 year"]];
@@ -61,8 +61,8 @@ export function GiveAccess({ user: { name: user }, open, onClose }) {
   const [kind, setKind] = useState(KINDS[0]);
   const isKey = kind === KINDS[0];
   const title = `${kind} for ${user}`;
-  async function createKey({ prefix, ttl, read_only }) {
-    const json = { user, prefix, ttl: ttl || null, read_only: !!read_only };
+  async function createKey({ prefix, ttl, ...fields }) {
+    const json = { user, prefix, ttl: ttl || null, ...actionsOf(fields) };
     const created = await request("POST", url("keys"), { json });
     open(NewKey, { title, created, note: `The user signs in with it at ${location.host}.` });
   }
@@ -73,7 +73,7 @@ export function GiveAccess({ user: { name: user }, open, onClose }) {
   const key = html`<p>For this console, S3 and the HTTP API.</p>
     <${Field} label="Path" name="prefix" defaultValue="/" required note="The key works only at and below this path." />
     <${Options} key="key" label="Expires" name="ttl" options=${KEY_LIFETIMES} />
-    <${Check} label="Read-only" name="read_only" />`;
+    <${ActionFields} />`;
   const token = html`<p>For the command line, mounts and Python on one machine. The login outlasts the token.</p>
     <${Options} key="token" label="Expires" name="ttl" options=${LIFETIMES} />`;
   const commands = html`<${Notice} tone="info" title="The console may not give access yet.">

@@ -12,7 +12,7 @@ const getUnless = (statuses, target, signal) =>
   get(target, signal).catch((it) => (statuses.includes(it.status) ? {} : Promise.reject(it)));
 
 /** Lists the snapshots of a directory and of those above it, newest first. */
-export function Snapshots({ path, top, mayWrite, onAction, onClose }) {
+export function Snapshots({ path, top, mayConfigure, onAction, onClose }) {
   const live = snapshotOf(path)?.live ?? path;
   const result = useLoad(async (signal) => {
     const load = (it) => getUnless([403, 404], url("snapshots", it), signal);
@@ -27,7 +27,7 @@ export function Snapshots({ path, top, mayWrite, onAction, onClose }) {
       <small>${exactDate(it.created)} · ${it.author} · of <${Name} of=${it.path} /></small>
     </p>
     ${
-      mayWrite &&
+      mayConfigure &&
       it.path === path &&
       html`<${IconButton} icon="trash" label="Delete ${visible(it.name)}"
         onClick=${() => onAction("removeSnapshot", it)} />`
@@ -38,7 +38,7 @@ export function Snapshots({ path, top, mayWrite, onAction, onClose }) {
       ? html`<ul class="trash">${all.map(item)}</ul>`
       : html`<${Empty} icon="events" title="No snapshots" />`;
   return html`<${Dialog} title="Snapshots" action="Close" kind="" onClose=${onClose}>
-    ${mayWrite && html`<${Button} icon="add" onClick=${() => onAction("newSnapshot")}>New snapshot<//>`}
+    ${mayConfigure && html`<${Button} icon="add" onClick=${() => onAction("newSnapshot")}>New snapshot<//>`}
     <${Loaded} result=${result} what="the snapshots">${list}<//>
   <//>`;
 }

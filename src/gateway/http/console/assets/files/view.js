@@ -159,6 +159,7 @@ function Browser({ me, path }) {
     ${
       Dialog &&
       html`<${Dialog} path=${path} entry=${dialog.entry} mayWrite=${mayWrite} changes=${changes}
+      mayConfigure=${mayWrite && me.mayConfigure}
       top=${key.prefix} onAction=${onAction} onClose=${() => (change({ dialog: null }), listing.invalidate())} />`
     }`;
 }

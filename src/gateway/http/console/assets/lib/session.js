@@ -15,7 +15,9 @@ export async function signIn(token) {
   sessionStorage.setItem(STORED, token);
   const isOperator = me.admin && me.key.prefix === "/";
   const mayWrite = !me.key.read_only;
-  session.set({ me: { ...me, isOperator, mayWrite, mayAdminister: isOperator && mayWrite }, notice: null });
+  const mayConfigure = me.key.actions.includes("settings");
+  const mayAdminister = isOperator && mayConfigure;
+  session.set({ me: { ...me, isOperator, mayWrite, mayConfigure, mayAdminister }, notice: null });
 }
 
 /** Loads the page again, so that nothing of this user stays in memory. */

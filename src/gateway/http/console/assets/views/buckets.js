@@ -92,7 +92,7 @@ export function Buckets({ me }) {
   const row = ({ name, path, owner }) => html`<tr key=${name}>
     <td class="wide"><a href=${filesLink(path)}><${Name} of=${name} /></a></td>
     <td>${owner}</td>
-    <td>${me.mayWrite && (me.admin || !owner || owner === me.user) && actions(name, path)}</td>
+    <td>${me.mayConfigure && (me.admin || !owner || owner === me.user) && actions(name, path)}</td>
   </tr>`;
   const table = ({ entries, next }) =>
     entries.length

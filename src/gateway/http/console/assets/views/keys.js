@@ -11,11 +11,27 @@ const LIFETIMES = { "1 hour": 1, "1 day": 24, "30 days": 720, "1 year": 8760 };
 /** Allows for the difference between the clocks of the browser and the node. */
 const CLOCK_MARGIN_MS = 60_000;
 
+const ACTIONS = ["read", "list", "write", "delete", "erase", "share", "retain", "bypass", "settings"];
+
+/** Names the actions that a key has, or the fewer that it lacks. */
+function summarize(actions) {
+  const missing = ACTIONS.filter((it) => !actions.includes(it));
+  if (missing.length === 0) return "all";
+  return missing.length < actions.length ? `all but ${missing.join(" and ")}` : actions.join(", ");
+}
+
+/** The fields for the actions of a new key. `actionsOf` turns them into those of the request. */
+export const ActionFields = () => html`<${Check} label="Read-only" name="read_only" />
+  <${Field} label="Actions" name="actions" placeholder="default"
+    note="Any of ${ACTIONS.join(", ")}, default and all. A limited key lacks bypass and settings by default." />`;
+
+export const actionsOf = ({ actions, read_only }) => ({ actions: actions.match(/[^\s,]+/g), read_only: !!read_only });
+
 function Create({ own, onCreated, onClose }) {
   const left = own.expires ? new Date(own.expires) - Date.now() - CLOCK_MARGIN_MS : Infinity;
-  async function create({ prefix, lifetime, read_only }) {
+  async function create({ prefix, lifetime, ...fields }) {
     const ms = Math.min(lifetime ? lifetime * HOUR_MS : Infinity, Math.max(1000, left));
-    const json = { prefix, read_only: !!read_only, ttl: ms < Infinity ? `${ms}ms` : null };
+    const json = { prefix, ...actionsOf(fields), ttl: ms < Infinity ? `${ms}ms` : null };
     onCreated(await request("POST", url("keys"), { json }));
   }
   const lifetimes = Object.entries(LIFETIMES).filter(([, hours]) => hours * HOUR_MS < left);
@@ -28,7 +44,7 @@ function Create({ own, onCreated, onClose }) {
         ${lifetimes.map(([label, hours]) => html`<option value=${hours}>In ${label}</option>`)}
       </select>
     </label>
-    <${Check} label="Read-only" name="read_only" />
+    <${ActionFields} />
     <small>The new key acts as <${Name} of=${own.user} />,
       and is removed with the key of this session.</small>
   <//>`;
@@ -62,7 +78,7 @@ const Row = ({ of: key, isOwn, onRemove }) => html`<tr>
   <td><code>${key.access_key}</code> ${isOwn && html`<${Badge} tone="good">this session<//>`}</td>
   <td><${Name} of=${key.user} /></td>
   <td class="wide"><${Name} of=${key.prefix} /></td>
-  <td>${key.read_only ? "Read" : "Read, write"}${key.admin && ", admin"}</td>
+  <td title=${key.actions.join(", ")}>${summarize(key.actions)}${key.admin && ", admin"}</td>
   <td data-label="Created">${date(key.created)}</td>
   <td data-label="Expires">${
     key.expired
@@ -78,7 +94,7 @@ const Row = ({ of: key, isOwn, onRemove }) => html`<tr>
 </tr>`;
 
 export function Keys({ me }) {
-  const mayManage = me.mayWrite && me.key.prefix === "/";
+  const mayManage = me.mayConfigure && me.key.prefix === "/";
   const result = useLoad(
     async (signal) => (mayManage ? get(url("keys"), signal) : { keys: [me.key] }),
     [],
@@ -102,7 +118,7 @@ export function Keys({ me }) {
       <small>${
         mayManage
           ? "A key gives a program access through S3 and the HTTP API, and a person to this console."
-          : "Only a key that may write and is not limited to a path can list and remove keys."
+          : "Only a key that may change settings and is not limited to a path can list and remove keys."
       }</small>
     <//>
     ${
