@@ -122,8 +122,8 @@ pub use cluster::heartbeat::{
 pub use cluster::join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
 pub use cluster::join_secret;
 pub use cluster::view::{
-    AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName, NodeState,
-    RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
+    AccountTable, AuditedPaths, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName,
+    NodeState, RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
 };
 pub use dfs_access::KeyActions;
 pub use grant::BucketGrant;

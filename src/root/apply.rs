@@ -87,6 +87,7 @@ impl RootBatch<'_> {
                 self.remove_access_key(&id, owner.as_deref())
             }
             RootCommand::AppendEvents { after, records } => self.append_events(after, records),
+            RootCommand::SetAudited { path, is_audited } => self.set_audited(path, is_audited),
             RootCommand::SetSettings { old, new } => self.set_settings(&old, &new),
             RootCommand::SetRedundancies { new, view_version } => {
                 self.set_redundancies(&new, view_version)

@@ -4,7 +4,7 @@ use crate::records::{CaRecord, Role, ShardRecord, TicketKey, TokenRecord};
 use bytes::Bytes;
 use dfs_core::error::Error;
 use dfs_core::types::{
-    CaGeneration, ClusterId, ClusterIncarnation, Epoch, Gid, GroupId, NodeId, QuotaChange,
+    CaGeneration, ClusterId, ClusterIncarnation, DfsPath, Epoch, Gid, GroupId, NodeId, QuotaChange,
     ReplicaId, ShardTime, Uid, WallTime,
 };
 use dfs_proto::ca::{Step, TrustedCa};
@@ -165,6 +165,8 @@ pub enum RootCommand {
         node: NodeId,
         time: WallTime,
     },
+    /// Adds a path to those below which all access is recorded, or removes it.
+    SetAudited { path: DfsPath, is_audited: bool },
 }
 
 /// A change that the root leader makes to rotate the CA.

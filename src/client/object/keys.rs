@@ -118,14 +118,11 @@ impl Objects<'_> {
         id: VersionId,
         bypass_governance: bool,
     ) -> Result<Option<OpOutput>> {
-        // Every node knows this request, and without versioning it keeps the only version in the trash.
-        if let VersionId::ETag(etag) = id {
-            match self.delete(bucket, path, precondition, Some(etag)).await {
-                Err(error)
-                    if bypass_governance && matches!(error.reason, Some(Reason::Versioning(_))) => {
-                }
-                result => return result,
-            }
+        // Without versioning, this request keeps the only version in the trash.
+        if let VersionId::ETag(etag) = id
+            && !bypass_governance
+        {
+            return self.delete(bucket, path, precondition, Some(etag)).await;
         }
         let erase = VersionStep::Erase {
             precondition,

@@ -1,5 +1,6 @@
-//! The verbs for users, groups and their credentials, one file for each.
+//! The verbs for users, groups, their credentials and the audit log, one file for each.
 
+pub(crate) mod audit;
 pub(crate) mod ca;
 pub(crate) mod group;
 pub(crate) mod key;

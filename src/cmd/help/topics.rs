@@ -34,7 +34,9 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Users",
-        &["login", "whoami", "token", "user", "group", "key", "ca"],
+        &[
+            "login", "whoami", "token", "user", "group", "key", "ca", "audit",
+        ],
     ),
     (
         "Tools",

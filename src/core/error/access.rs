@@ -36,6 +36,8 @@ pub enum AccessReason {
     HasOwnSettings,
     /// The bucket's public access block forbids it.
     PublicAccessBlocked,
+    /// A rename would move a path below which all access is recorded.
+    AuditedPath,
     /// The user is no administrator.
     OnlyAdmin,
     /// The user is neither an administrator nor in the group `object-lock`.
@@ -81,6 +83,7 @@ impl AccessReason {
             Self::SetByAdmin => "this would change, move or drop an administrator's setting",
             Self::HasOwnSettings => "the directory has settings or permissions of its own",
             Self::PublicAccessBlocked => "the bucket's public access block forbids it",
+            Self::AuditedPath => "a path at or below it is audited, so it cannot be renamed",
             Self::OnlyAdmin => "only an administrator may do this",
             Self::NotInLockGroup => {
                 "only administrators and the group object-lock may configure Object Lock"
@@ -115,6 +118,7 @@ impl AccessReason {
                 "ask an administrator, who has set a quota, ceiling, policy or bucket document at or below this path"
             }
             Self::HasOwnSettings => "to drop them with it, use `dfs rmdir`",
+            Self::AuditedPath => "ask an administrator to run `dfs audit rm` first",
             Self::PublicAccessBlocked => "change the public access block first",
             Self::NotInLockGroup => {
                 "ask an administrator to run `dfs group add object-lock` and `dfs user set USER --add-group object-lock`"

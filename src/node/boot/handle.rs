@@ -123,6 +123,7 @@ impl NodeHandle {
             admin: caller.is_some_and(|it| it.admin),
             remote: Some(remote),
             key: caller.and_then(|it| Some(it.key.as_ref()?.id.clone())),
+            ..Actor::default()
         };
         let action = Action::new(action).at(path);
         self.node

@@ -4,6 +4,7 @@
 use crate::cluster::component::Cluster;
 use dfs_core::config::cluster::{Setting, Values};
 use dfs_core::error::{Error, Result};
+use dfs_core::types::DfsPath;
 use dfs_env::ScanThrottle;
 use dfs_proto::{NodeInfo, SettingsInfo, StoredSettings};
 use dfs_root::RootCommand;
@@ -66,6 +67,31 @@ impl Cluster {
             self.root_command(RootCommand::SetSettings { old, new })
                 .await?;
         }
+        Ok(before)
+    }
+
+    /// Returns the audited paths, as of the root leader's view.
+    pub(crate) async fn audited_paths(&self) -> Result<Vec<DfsPath>> {
+        self.catch_up_with_root().await?;
+        Ok(self.view().audited.0.iter().cloned().collect())
+    }
+
+    /// Adds or removes an audited path. Returns the paths from before.
+    pub(crate) async fn set_audited(
+        &self,
+        path: DfsPath,
+        is_audited: bool,
+    ) -> Result<Vec<DfsPath>> {
+        if path.is_snapshot_path() {
+            let error = Error::usage("a snapshot cannot be audited alone").at(&path);
+            return Err(error.hint("name the live directory, which includes its snapshots"));
+        }
+        let before = self.audited_paths().await?;
+        self.root_command(RootCommand::SetAudited { path, is_audited })
+            .await?;
+        self.catch_up_with_root()
+            .await
+            .map_err(Error::unknown_outcome)?;
         Ok(before)
     }
 

@@ -89,7 +89,10 @@ impl Node {
                 mutation,
                 proofs,
                 ack,
-            } => Box::pin(self.meta.mutate(caller, shard, mutation, &proofs, ack)).await,
+            } => {
+                Box::pin(self.mutate_keeping_audited_paths(caller, shard, mutation, &proofs, ack))
+                    .await
+            }
             ClientRequest::Stat { path, known } => {
                 Ok(match self.meta.stat(caller, path, level).await? {
                     ClientResponse::Stat(info)

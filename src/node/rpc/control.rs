@@ -35,6 +35,12 @@ impl Node {
                 ControlResponse::Top(Box::new(self.status.sample_cluster(query).await?))
             }
             ControlRequest::LoadHistory => ControlResponse::LoadHistory(self.status.load_history()),
+            ControlRequest::AuditedPaths => {
+                ControlResponse::AuditedPaths(self.cluster.audited_paths().await?)
+            }
+            ControlRequest::SetAudited { path, is_audited } => {
+                ControlResponse::AuditedPaths(self.cluster.set_audited(path, is_audited).await?)
+            }
             ControlRequest::Settings => {
                 ControlResponse::Settings(self.cluster.settings_info().await?)
             }

@@ -1,8 +1,7 @@
 //! Takes one client request from its frame to its response: identifies the caller, applies the rate
 //! limits, has the request executed, and audits it. `mutate_many` uses the same steps.
 
-use crate::auth::audit::event::{Actor, Event};
-use crate::auth::audit::request::Audited;
+use crate::auth::audit::pending::Audited;
 use crate::caller::{Caller, Cancellation, local_failure_as_unavailable};
 use crate::node::Node;
 use crate::peers::reply_frame;
@@ -22,7 +21,6 @@ use dfs_net::{Incoming, Peer, Stream};
 use dfs_proto::call::client::PutChunk;
 use dfs_proto::{ClientRequest, ClientResponse, RequestHeader};
 use dfs_store::chunks::Verification;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// Serves one client stream. Returns an error only if the stream itself fails: a failed request is
@@ -34,7 +32,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     let stream = &mut incoming.stream;
     let peer = &incoming.peer;
     let remote = incoming.remote;
-    let (header, call, audited) = {
+    let (header, call, mut audited) = {
         let count = |error: &Error| node.status.metrics().record_unread(error.code);
         let Some(frame) = stream.recv_frame().await.inspect_err(count)? else {
             return Ok(());
@@ -69,7 +67,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     if matches!(call, ClientRequest::Mutate { .. }) {
         caller.cancellation = Cancellation::armed();
     }
-    let mut bill = match node.admit(&caller, &call) {
+    let mut bill = match node.admit(&caller, &call, &mut audited) {
         Ok(bill) => bill,
         Err(error) => {
             record(sample, Some(error.code));
@@ -214,9 +212,16 @@ pub(super) async fn reject(stream: &mut Stream, error: Error) -> Result<()> {
 }
 
 impl Node {
-    /// Admits a request if the node trusts its view of the users, and the rate limits allow it.
-    pub(super) fn admit<'a>(&self, caller: &'a Caller, call: &ClientRequest) -> Result<Bill<'a>> {
+    /// Admits a request if the node trusts its view of the users, and the audit log and the rate limits
+    /// allow it.
+    pub(super) fn admit<'a>(
+        &self,
+        caller: &'a Caller,
+        call: &ClientRequest,
+        audited: &mut Audited,
+    ) -> Result<Bill<'a>> {
         self.cluster.ensure_trusted(caller, call)?;
+        self.reserve_audit(caller, call, audited)?;
         caller.admit(call)
     }
 
@@ -231,23 +236,6 @@ impl Node {
         let link = self.cluster.peers().link();
         let handling = cancel::run_change(stream.abandoned(), cancellation, handling);
         Box::pin(stream.report_progress(&link, handling)).await
-    }
-
-    /// Records the denials and administrative acts of a request.
-    pub(super) fn audit(
-        &self,
-        peer: &Peer,
-        remote: SocketAddr,
-        caller: Option<&Caller>,
-        request: Audited,
-        response: &ClientResponse,
-    ) {
-        for (action, error) in request.records(response) {
-            let actor = caller.and_then(|caller| Actor::of_key(caller, remote));
-            let actor = actor.unwrap_or_else(|| Actor::new(peer, Some(remote)));
-            let event = Event::new(actor, self.auth.name_claimed_key(action), error.as_ref());
-            self.auth.audit().record(&event);
-        }
     }
 
     /// Executes a request. The bytes of a chunk follow a request or a response on the stream.

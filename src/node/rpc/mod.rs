@@ -4,6 +4,7 @@
 //! - `exchange`: what surrounds each of those: the caller, the rate limits and the audit.
 //! - `identify`: the caller, from the connection and the header.
 //! - `mutate_many`: the same for each of the mutations that share a request.
+//! - `audit`: reserves space in the audit log for a request, and records it.
 //! - `admin`: the administrative requests of clients.
 //! - `control`: those about node names, dry runs, drains and the cluster's settings.
 //! - `accounts`: those about users, groups, tokens and keys; `key_scope`: the limits of a key.
@@ -15,6 +16,7 @@
 
 mod accounts;
 mod admin;
+mod audit;
 mod bulk;
 mod cancel;
 pub(crate) mod client;

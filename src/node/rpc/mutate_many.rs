@@ -108,7 +108,7 @@ impl Node {
         caller: &'a mut Option<Caller>,
     ) -> Served<'a> {
         let peer = sender.peer;
-        let (header, call, audited) = match decode(frame, peer) {
+        let (header, call, mut audited) = match decode(frame, peer) {
             Ok(decoded) => decoded,
             Err(error) => return Served::rejected(error, None),
         };
@@ -130,7 +130,7 @@ impl Node {
                 return served;
             }
         };
-        let mut bill = match self.admit(caller, &call) {
+        let mut bill = match self.admit(caller, &call, &mut audited) {
             Ok(bill) => bill,
             Err(error) => return Served::rejected(error, Some(sample)),
         };

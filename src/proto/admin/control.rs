@@ -3,7 +3,7 @@
 
 use crate::admin::load::{Busiest, LoadHistory, TopQuery};
 use dfs_core::config::cluster::Values;
-use dfs_core::types::{GroupId, NodeId};
+use dfs_core::types::{DfsPath, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// A request of an administrator, which any node accepts.
@@ -27,6 +27,13 @@ pub enum ControlRequest {
     Top(TopQuery),
     /// Returns the receiver's history of the cluster's load. Needs no quorum.
     LoadHistory,
+    /// Returns the paths below which all access is recorded.
+    AuditedPaths,
+    /// Adds a path to those, or removes it. A repeat succeeds.
+    SetAudited {
+        path: DfsPath,
+        is_audited: bool,
+    },
 }
 
 /// The response to a successful [`ControlRequest`].
@@ -39,6 +46,8 @@ pub enum ControlResponse {
     Settings(SettingsInfo),
     Top(Box<Busiest>),
     LoadHistory(LoadHistory),
+    /// Sorted. For a change, those from before it.
+    AuditedPaths(Vec<DfsPath>),
 }
 
 /// Something that may happen to nodes.

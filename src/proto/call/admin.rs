@@ -95,6 +95,8 @@ calls! {
     }
     Top(query: TopQuery) -> Busiest { Top(busiest) => *busiest }
     LoadHistory -> load::LoadHistory { LoadHistory(history) => history }
+    AuditedPaths -> Vec<DfsPath> { AuditedPaths(paths) => paths }
+    SetAudited { path: DfsPath, is_audited: bool } -> Vec<DfsPath> { AuditedPaths(before) => before }
 }
 
 calls! {

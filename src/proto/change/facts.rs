@@ -238,18 +238,13 @@ impl Op {
                 precondition: Some(precondition),
                 ..at(path, R::Attributes, Space::NotNeeded, Audit::IfDenied)
             },
-            // The policy of `/` holds settings of the cluster.
-            Op::SetPolicy { path, set, .. } if path.is_root() || set.versioning.is_some() => {
-                of_settings(path, Audit::Always)
-            }
-            Op::SetPolicy { path, .. } => of_settings(path, Audit::IfDenied),
-            Op::SetDocument { path, .. } | Op::SetQuota { path, .. } => {
-                of_settings(path, Audit::Always)
-            }
             Op::Administer { path, step } => match **step {
                 AdminStep::RecordRun { .. } => of_settings(path, Audit::IfDenied),
                 _ => of_settings(path, Audit::Always),
             },
+            Op::SetPolicy { path, .. }
+            | Op::SetDocument { path, .. }
+            | Op::SetQuota { path, .. } => of_settings(path, Audit::Always),
             Op::Undelete { path } => at(path, R::Restored, Space::NotNeeded, Audit::IfDenied),
             Op::Check {
                 path, precondition, ..

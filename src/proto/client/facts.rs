@@ -285,6 +285,8 @@ fn of_control(request: &ControlRequest) -> RequestFacts<'static> {
     use KeyAccess::{Never, ReadAll, WriteAll};
     match request {
         R::Names | R::Impact(_) | R::DrainProgress(_) | R::Settings => admin_query(WriteAll),
+        R::AuditedPaths => admin_query(WriteAll),
+        R::SetAudited { .. } => admin_change(Never("change what is audited")),
         R::Top(_) | R::LoadHistory => admin_query(ReadAll),
         R::SetSetting { name, dry_run, .. } => {
             // A key must not widen its own rights.

@@ -6,7 +6,8 @@ use crate::cluster::heartbeat::Incarnation;
 use crate::recovery::RecoveryInfo;
 use bytes::Bytes;
 use dfs_core::types::{
-    ClusterId, ClusterIncarnation, Epoch, Extensions, Gid, NodeId, Redundancy, ShardTime, Uid,
+    ClusterId, ClusterIncarnation, DfsPath, Epoch, Extensions, Gid, NodeId, Redundancy, ShardTime,
+    Uid,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -213,6 +214,26 @@ pub struct StoredSettings(pub dfs_core::config::cluster::Values);
 
 impl dfs_core::types::Extension for StoredSettings {
     const TAG: u16 = 161;
+}
+
+/// The paths at and below which the audit log records all access. It is in the cluster record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditedPaths(pub std::collections::BTreeSet<DfsPath>);
+
+impl AuditedPaths {
+    /// Returns whether a path is at or below one of them.
+    pub fn covers(&self, path: &DfsPath) -> bool {
+        self.0.iter().any(|audited| path.is_at_or_below(audited))
+    }
+
+    /// Returns whether one of them is at or below a path.
+    pub fn has_any_below(&self, path: &DfsPath) -> bool {
+        self.0.iter().any(|audited| audited.is_at_or_below(path))
+    }
+}
+
+impl dfs_core::types::Extension for AuditedPaths {
+    const TAG: u16 = 77;
 }
 
 /// The `max_failures` setting of a node, in its [`NodeInfo`]. Absent until the node has started.

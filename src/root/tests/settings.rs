@@ -64,3 +64,23 @@ fn the_encodings_of_settings_and_names_are_stable() {
     extensions.set(&offline_after(Some(9_000)));
     golden::value("root-settings", &(change(None, Some(9_000)), extensions));
 }
+
+#[test]
+fn the_audited_paths_are_bounded_and_a_repeat_changes_nothing() {
+    let mut records = Records::bootstrapped();
+    let set = |number: u32, is_audited| RootCommand::SetAudited {
+        path: dfs_core::types::DfsPath::parse(&format!("/{number}")).unwrap(),
+        is_audited,
+    };
+    let version = records.version();
+    for number in (0..64).chain([0]) {
+        records.apply_now(set(number, true)).unwrap();
+    }
+    assert_eq!(records.version(), version + 64);
+    assert_eq!(
+        records.apply_now(set(64, true)).unwrap_err().code,
+        Code::Conflict
+    );
+    records.apply_now(set(0, false)).unwrap();
+    records.apply_now(set(64, true)).unwrap();
+}

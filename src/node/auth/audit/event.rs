@@ -1,13 +1,14 @@
 //! Pure: one line of the audit log. Scripts rely on the field names.
 
 use crate::caller::Caller;
+use dfs_access::Role;
 use dfs_core::error::{Code, Error, Reason};
 use dfs_core::text::escape_document;
-use dfs_core::types::{DfsPath, WallTime};
+use dfs_core::types::{DfsPath, Uid, WallTime};
 use dfs_net::{AdmissionError, Peer};
 use serde::Serialize;
 use serde_json::Value;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Longer texts are cut, so that a client cannot fill the log with a few requests.
 const TEXT_BYTES_MAX: usize = 1_024;
@@ -17,7 +18,7 @@ const ITEMS_MAX: usize = 16;
 /// Who sent a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Actor {
-    /// The user's name, or `node ID`; `None`: a peer without a certificate.
+    /// The user's name, or `node ID`; `None`: the sender is not authenticated.
     pub user: Option<String>,
     pub admin: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -25,6 +26,15 @@ pub(crate) struct Actor {
     /// The id of the access key with which the user came through the gateway at `remote`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+    /// The address of the gateway's client.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client: Option<IpAddr>,
+    /// `None`: the user acts in no special role.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<&'static str>,
+    /// The administrator who runs the shared mount, or the node that runs the lifecycle rules.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub via: Option<String>,
 }
 
 impl Actor {
@@ -38,21 +48,58 @@ impl Actor {
             user,
             admin,
             remote,
-            key: None,
+            ..Actor::default()
         }
     }
 
-    /// Describes a caller whose access key the gateway at `remote` has verified; `None` if the
-    /// caller has a certificate.
-    pub(crate) fn of_key(caller: &Caller, remote: SocketAddr) -> Option<Actor> {
-        // The id is empty if a bucket policy has admitted an anonymous caller.
-        let id = Some(&caller.key.as_ref()?.id).filter(|id| !id.is_empty());
-        Some(Actor {
-            key: id.cloned(),
-            user: id.map(|_| caller.user.clone()),
-            admin: caller.admin,
+    /// Describes the real caller of a request that `peer` has sent.
+    pub(crate) fn of_caller(caller: &Caller, peer: &Peer, remote: SocketAddr) -> Actor {
+        let sender = Actor::new(peer, Some(remote));
+        let is_node = matches!(peer, Peer::Node { .. });
+        let (user, role, via) = match &caller.context.role {
+            Role::Node => return sender,
+            Role::User => (Some(caller.user.clone()), None, None),
+            Role::Anonymous => (None, Some("anonymous"), None),
+            // A user must not be able to hide behind this role.
+            Role::Lifecycle if !is_node => (sender.user, Some("lifecycle"), None),
+            Role::Lifecycle => (Some("(lifecycle)".into()), Some("lifecycle"), sender.user),
+            Role::SharedMount(local) if local.name.is_empty() => (
+                Some(format!("uid {}", local.user.uid)),
+                Some("mount"),
+                sender.user,
+            ),
+            Role::SharedMount(local) => (Some(local.name.clone()), Some("mount"), sender.user),
+        };
+        let is_gateway = is_node && via.is_none();
+        Actor {
+            user,
+            admin: Payer::of(caller).is_admin,
             remote: Some(remote),
-        })
+            key: caller.key.as_ref().map(|key| key.id.clone()),
+            client: caller.context.facts.address.filter(|_| is_gateway),
+            role,
+            via,
+        }
+    }
+}
+
+/// The user from whose share of the queues the lines of a request are taken.
+#[derive(Clone, Copy)]
+pub(crate) struct Payer {
+    pub uid: Uid,
+    /// The lines go to the files of administrators.
+    pub is_admin: bool,
+}
+
+impl Payer {
+    pub(crate) fn of(caller: &Caller) -> Payer {
+        let (uid, is_admin) = match &caller.context.role {
+            Role::SharedMount(local) => (local.user.uid, local.user.admin),
+            // The rules are a user's, whoever runs them.
+            Role::Lifecycle => (caller.uid, false),
+            Role::User | Role::Anonymous | Role::Node => (caller.uid, caller.admin),
+        };
+        Payer { uid, is_admin }
     }
 }
 
@@ -70,6 +117,12 @@ pub(crate) struct Action {
     /// An administrative act: it is recorded even if it is not denied.
     #[serde(skip)]
     pub is_act: bool,
+    /// It changes a mode, an owner or an ACL, and is recorded likewise.
+    #[serde(skip)]
+    pub changes_permissions: bool,
+    /// It reaches an audited path, and is recorded likewise.
+    #[serde(skip)]
+    pub is_on_audited_path: bool,
     /// What the client gave as a key's id. `Auth::name_claimed_key` decides whether it is logged.
     #[serde(skip)]
     pub claimed_key: Option<String>,
@@ -82,6 +135,8 @@ impl Action {
             path: None,
             args: Value::Null,
             is_act: false,
+            changes_permissions: false,
+            is_on_audited_path: false,
             claimed_key: None,
         }
     }
@@ -91,6 +146,16 @@ impl Action {
             is_act: true,
             ..Action::new(name).with(args)
         }
+    }
+
+    /// Returns whether it is recorded even if it is not denied.
+    pub(crate) fn is_always_recorded(&self) -> bool {
+        self.is_act || self.changes_permissions || self.is_on_audited_path
+    }
+
+    /// Adds one short argument.
+    pub(crate) fn set_arg(&mut self, name: &str, value: impl Into<Value>) {
+        self.args[name] = value.into();
     }
 
     pub(crate) fn at(mut self, path: &DfsPath) -> Action {

@@ -10,34 +10,37 @@ pub(super) const FILE_BYTES_MAX: u64 = 8 << 20;
 /// The number of rotated files that are kept.
 const ROTATED_MAX: u32 = 4;
 
-/// Appends whole lines to `dir/name`, and syncs them.
+/// Appends whole lines to `dir/name`, and syncs them. After a failure, the same lines may be tried again.
 ///
 /// The file is opened each time, so an operator may move or remove it at any moment.
-pub(super) async fn append(
-    disk: &dyn Disk,
-    dir: &Path,
-    name: &str,
-    mut text: String,
-) -> io::Result<()> {
+pub(super) async fn append(disk: &dyn Disk, dir: &Path, name: &str, text: Bytes) -> io::Result<()> {
     let path = dir.join(name);
-    match disk.open(&path, OpenMode::Write).await {
-        Ok(file) => {
-            let len = file.len().await?;
-            if len + text.len() as u64 <= FILE_BYTES_MAX {
-                // A crash or a full disk may have cut the last line short.
-                if len > 0 && file.read_at(len - 1, 1).await? != b"\n"[..] {
-                    text.insert(0, '\n');
-                }
-                return file.write_sync(len, vec![Bytes::from(text)]).await;
-            }
-            rotate(disk, dir, name).await?;
+    let mut file = match disk.open(&path, OpenMode::Write).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            disk.create_dir(dir).await?;
+            disk.open(&path, OpenMode::CreateNew).await?
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create_dir(dir).await?,
-        Err(error) => return Err(error),
+        file => file?,
+    };
+    let mut len = file.len().await?;
+    if len > 0 && len + text.len() as u64 > FILE_BYTES_MAX {
+        rotate(disk, dir, name).await?;
+        file = disk.open(&path, OpenMode::CreateNew).await?;
+        len = 0;
     }
-    let file = disk.open(&path, OpenMode::CreateNew).await?;
-    file.write_sync(0, vec![Bytes::from(text)]).await?;
-    disk.sync_dir(dir).await
+    let mut parts = vec![text];
+    if len == 0 {
+        disk.sync_dir(dir).await?;
+    } else if file.read_at(len - 1, 1).await? != b"\n"[..] {
+        // A crash has cut the last line short.
+        parts.insert(0, Bytes::from_static(b"\n"));
+    }
+    let written = file.write_sync(len, parts).await;
+    if written.is_err() {
+        // Otherwise the retries would repeat lines, and rotate older ones away.
+        file.set_len(len).await?;
+    }
+    written
 }
 
 /// Renames the oldest file first, so that a crash in between leaves a gap and loses nothing more.

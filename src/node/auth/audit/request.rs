@@ -3,135 +3,27 @@
 //! The matches have no wildcard arms, so that each new request has to be classified.
 
 use crate::auth::audit::event::Action;
-use crate::auth::audit::versioning;
-use bytes::Bytes;
-use dfs_core::error::{Code, Error, Reason};
+use crate::auth::audit::{permissions, versioning};
 use dfs_core::types::{DfsPath, Policy, QuotaChange, VersionId};
-use dfs_identity::{JoinToken, access_key_id};
+use dfs_identity::access_key_id;
 use dfs_proto::AdminStep;
 use dfs_proto::ca::CaRequest;
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
-    AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FindItem, LeaseOp,
-    LockQuery, MultipartStep, NewKey, ObjectStep, Op, RecoveryRequest, RequestPaths, ScanMode,
-    SnapshotStep, TokenRole, key_id,
+    AccountRequest, AdminRequest, ClientRequest, LeaseOp, LockQuery, MultipartStep, NewKey,
+    ObjectStep, Op, RecoveryRequest, RequestPaths, ScanMode, SnapshotStep, TokenRole, key_id,
 };
 use serde_json::json;
 
-/// A frame of up to this size is kept while its request is served.
-const KEPT_FRAME_BYTES_MAX: usize = 64 << 10;
-const FORCED_UNLOCK: &str = "unlock force";
+pub(super) const FORCED_UNLOCK: &str = "unlock force";
 
-/// What is remembered of a request until its response is known.
-pub(crate) enum Audited {
-    /// Most requests leave no record, so they are described only if they are denied.
-    Frame(Bytes),
-    /// One action for each result of the response.
-    Actions(Vec<Action>),
-}
-
-impl Audited {
-    pub(crate) fn new(frame: Bytes, request: &ClientRequest) -> Audited {
-        if frame.len() > KEPT_FRAME_BYTES_MAX || may_be_act(request) {
-            Audited::Actions(actions(request))
-        } else {
-            debug_assert!(!actions(request).iter().any(|action| action.is_act));
-            Audited::Frame(frame)
-        }
-    }
-
-    /// Describes a request that names a key although its sender is no node.
-    pub(crate) fn key_use(reference: &str) -> Audited {
-        let id = key_id::of_reference(reference);
-        Audited::Actions(vec![Action::new("key use").claiming(id)])
-    }
-
-    /// Returns the actions to record, each with its error if it failed.
-    pub(crate) fn records(self, response: &ClientResponse) -> Vec<(Action, Option<Error>)> {
-        if let ClientResponse::Find(page) = response {
-            return page.items.iter().filter_map(denied_dir).collect();
-        }
-        let actions = match self {
-            Audited::Actions(actions) => actions,
-            Audited::Frame(_) if !has_denial(response) => return Vec::new(),
-            Audited::Frame(frame) => describe_encoded(&frame),
-        };
-        let record = |(index, mut action): (usize, Action)| {
-            if let ClientResponse::Admin(AdminResponse::Token { token, .. }) = response {
-                let id = JoinToken::parse(token).ok().map(|it| token_id(it.id()));
-                action.args["token_id"] = id.into();
-            }
-            let error = error_at(response, index, action.path.as_ref());
-            let is_recorded = match &error {
-                Some(error) if is_denial(error.code, error.reason) => true,
-                // It was not executed, and the client sends it again.
-                Some(error) if error.code.is_retryable() && !error.may_have_happened => false,
-                // `dfs unlock --force` tries both the name and the entries of its path.
-                Some(error) if action.name == FORCED_UNLOCK && has_no_such_lock(error) => false,
-                _ => action.is_act,
-            };
-            is_recorded.then_some((action, error))
-        };
-        actions.into_iter().enumerate().filter_map(record).collect()
-    }
-}
-
-/// Two reasons are part of normal operation: a client renews its ticket, and removes a tree entry
-/// by entry.
-fn is_denial(code: Code, reason: Option<Reason>) -> bool {
-    code == Code::Denied && !matches!(reason, Some(Reason::TicketExpired | Reason::NotOwnerOfTree))
-}
-
-/// Returns the record of a directory that a search was not allowed to list.
-fn denied_dir(item: &FindItem) -> Option<(Action, Option<Error>)> {
-    match item {
-        FindItem::Failed(error) if error.code == Code::Denied => {
-            let path = DfsPath::parse(error.path.as_ref()?).ok()?;
-            Some((Action::new("find").at(&path), Some(Error::clone(error))))
-        }
-        _ => None,
-    }
-}
-
-fn has_no_such_lock(error: &Error) -> bool {
-    matches!(error.code, Code::NotFound | Code::Conflict)
-}
-
-fn has_denial(response: &ClientResponse) -> bool {
-    let is_denied = |error: &Error| error.code == Code::Denied;
-    match response {
-        ClientResponse::Failed(error) => is_denied(error),
-        ClientResponse::Mutated { results, .. } => {
-            let mut rejections = results.iter().filter_map(|result| result.err());
-            rejections.any(|rejection| rejection.reason.code() == Code::Denied)
-        }
-        ClientResponse::StatMany(all) => all.iter().any(|it| it.as_ref().is_err_and(is_denied)),
-        ClientResponse::Resolved(all) => all.iter().any(|it| it.as_ref().is_err_and(is_denied)),
-        _ => false,
-    }
-}
-
-/// Returns the error of one operation or path of a request.
-fn error_at(response: &ClientResponse, index: usize, path: Option<&DfsPath>) -> Option<Error> {
-    match response {
-        ClientResponse::Failed(error) => Some(error.clone()),
-        ClientResponse::Mutated { results, .. } => {
-            let rejection = results.get(index)?.err()?;
-            // The wording may name an ancestor of the path.
-            let path = path.filter(|_| !rejection.at_target);
-            Some(path.map_or_else(|| rejection.reason.into(), |it| rejection.reason.at(it)))
-        }
-        ClientResponse::StatMany(results) => results.get(index)?.as_ref().err().cloned(),
-        ClientResponse::Resolved(results) => results.get(index)?.as_ref().err().cloned(),
-        _ => None,
-    }
-}
-
-/// Returns false only if none of the request's actions is an act.
-fn may_be_act(request: &ClientRequest) -> bool {
+/// Returns false only if none of the request's actions is an act or a change of permissions.
+pub(super) fn may_be_act(request: &ClientRequest) -> bool {
     let facts = request.facts();
     if let RequestPaths::Ops(_, ops) = facts.paths {
-        return ops.iter().any(|op| op.facts().is_audited);
+        return ops
+            .iter()
+            .any(|op| op.facts().is_audited || permissions::are_changed_by(op));
     }
     facts.is_admin_change
 }
@@ -141,19 +33,13 @@ pub(crate) fn token_id(id: u64) -> String {
     format!("{id:016x}")
 }
 
-fn describe_encoded(frame: &[u8]) -> Vec<Action> {
-    match ClientRequest::decode(frame) {
-        Ok((_, request)) => actions(&request),
-        Err(_) => vec![Action::new("request")],
-    }
-}
-
 /// Returns one action for each result of the response.
 #[deny(clippy::wildcard_enum_match_arm)]
-fn actions(request: &ClientRequest) -> Vec<Action> {
+pub(super) fn actions(request: &ClientRequest) -> Vec<Action> {
     let at = |path: &DfsPath| action(request).at(path);
     match request.facts().paths {
-        RequestPaths::None | RequestPaths::Locks(_) => vec![action(request)],
+        RequestPaths::None => vec![action(request)],
+        RequestPaths::Locks(locks) => locks.iter().map(|(path, _)| at(path)).collect(),
         RequestPaths::Entry(path) => vec![at(path)],
         RequestPaths::Dir(path) => vec![at(&path)],
         RequestPaths::Entries(paths) => paths.iter().map(at).collect(),
@@ -256,8 +142,7 @@ fn change(op: &Op) -> Action {
         },
         Op::Rename { .. } => named("rename"),
         Op::SetAttrs { .. } => named("attributes set"),
-        Op::SetPolicy { set, reset, .. } if facts.is_audited => policy_change(set, *reset),
-        Op::SetPolicy { .. } => named("policy set"),
+        Op::SetPolicy { set, reset, .. } => policy_change(set, *reset),
         Op::SetQuota { change, .. } => quota_change(json!({}), change),
         Op::SetDocument { kind, text, .. } => {
             Action::act(kind.write_action(text.is_none()).name(), json!(null))
@@ -284,6 +169,7 @@ fn change(op: &Op) -> Action {
         Op::Check { .. } | Op::Skip => named("check"),
     };
     debug_assert_eq!(action.is_act, facts.is_audited, "{}", action.name);
+    permissions::describe(op, &mut action);
     if let Some(to) = facts.target_path() {
         let mut args = action.args.take();
         args["to"] = json!(to);
@@ -379,6 +265,11 @@ fn control(request: &dfs_proto::ControlRequest) -> Action {
         R::DrainProgress(_) => Action::new("node drain"),
         R::Top(_) => Action::new("top"),
         R::LoadHistory => Action::new("status"),
+        R::AuditedPaths => Action::new("audit ls"),
+        R::SetAudited { path, is_audited } => {
+            let name = if *is_audited { "audit set" } else { "audit rm" };
+            Action::act(name, json!(null)).at(path)
+        }
         R::Settings => Action::new("config show"),
         R::SetSetting { dry_run: true, .. } => Action::new("config set"),
         R::SetSetting { name, value, .. } => match value {

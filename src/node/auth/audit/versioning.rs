@@ -6,6 +6,8 @@ use dfs_proto::VersionStep;
 use serde_json::{Value, json};
 
 const ERASE: &str = "version erase";
+const HOLD: &str = "retention hold";
+const RETAIN: &str = "retention set";
 const EXPIRE: &str = "version expire";
 
 /// Describes a change of a policy that sets the versioning. `args` has the rest of it.
@@ -29,7 +31,7 @@ pub(super) fn of_step(id: Option<VersionId>, step: &VersionStep) -> Action {
         VersionStep::SetXattr { .. } => return Action::new("attributes set").with(args),
         // Any client can send this step, so it must not be a way to erase without a record.
         VersionStep::Expire { .. } => EXPIRE,
-        VersionStep::SetLegalHold(true) => "retention hold",
+        VersionStep::SetLegalHold(true) => HOLD,
         VersionStep::SetLegalHold(false) => "retention release",
         VersionStep::SetRetention {
             retention,
@@ -38,7 +40,7 @@ pub(super) fn of_step(id: Option<VersionId>, step: &VersionStep) -> Action {
             args["mode"] = json!(retention.map(|it| it.mode.name()));
             args["until"] = json!(retention.map(|it| time_text(it.until.wall_time())));
             args["bypass_governance"] = json!(bypass_governance);
-            "retention set"
+            RETAIN
         }
     };
     Action::act(name, args)
@@ -54,6 +56,12 @@ pub(super) fn of_erasure(id: Option<VersionId>, bypass_governance: bool) -> Acti
 pub(super) fn is_plain_erasure(action: &Action) -> bool {
     let erases = matches!(action.name, ERASE | EXPIRE) || action.args["purge"] == true;
     erases && action.args["bypass_governance"] != true
+}
+
+/// Returns whether an act is one that applications repeat for every object, and that weakens no lock.
+pub(super) fn is_routine(action: &Action) -> bool {
+    let locks = matches!(action.name, HOLD | RETAIN) && action.args["bypass_governance"] != true;
+    locks || is_plain_erasure(action)
 }
 
 fn id_text(id: Option<VersionId>) -> String {

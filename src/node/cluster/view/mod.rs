@@ -30,8 +30,8 @@ use dfs_core::types::{
 };
 use dfs_env::{Env, OpenMode};
 use dfs_proto::{
-    ClusterView, GroupLocation, Incarnation, LocationCursor, LocationDelta, NodeAddress, NodeInfo,
-    NodeState, RingEpoch, StoredSettings,
+    AuditedPaths, ClusterView, GroupLocation, Incarnation, LocationCursor, LocationDelta,
+    NodeAddress, NodeInfo, NodeState, RingEpoch, StoredSettings,
 };
 use dfs_ring::OpenEpochs;
 use dfs_root::TicketKey;
@@ -90,6 +90,8 @@ pub struct ClusterState {
     pub tolerance: Tolerance,
     /// The settings in `cluster`, which override this node's own.
     pub settings: Arc<Values>,
+    /// The audited paths in `cluster`.
+    pub audited: Arc<AuditedPaths>,
     /// Nodes with a heartbeat in the last few seconds, according to the root leader.
     pub online: BTreeSet<NodeId>,
     /// Nodes that have been unresponsive for longer than the offline timeout.
@@ -188,6 +190,7 @@ impl ViewCache {
         let first = ClusterState {
             tolerance: Tolerance::with_setting(&view.nodes, &domains, most),
             settings,
+            audited: Arc::new(view.extensions.get().unwrap_or_default()),
             domains,
             rings: rings(&view)?,
             cluster: view,
@@ -279,6 +282,7 @@ impl ViewCache {
             domains: current.domains.clone(),
             tolerance: current.tolerance,
             settings: current.settings.clone(),
+            audited: current.audited.clone(),
             online: online.into_iter().collect(),
             offline: offline.into_iter().collect(),
             groups,
@@ -300,6 +304,7 @@ impl ViewCache {
         };
         let domains = Arc::new(Domains::of(&new.nodes));
         let settings = settings(&new);
+        let audited = Arc::new(new.extensions.get().unwrap_or_default());
         let most = settings.get(Setting::MaxFailures);
         let tolerance = Tolerance::with_setting(&new.nodes, &domains, most);
         tickets.set_keys(ticket_keys(&new));
@@ -311,6 +316,7 @@ impl ViewCache {
                 domains,
                 tolerance,
                 settings,
+                audited,
                 online: current.online.clone(),
                 offline: current.offline.clone(),
                 groups: current.groups.clone(),

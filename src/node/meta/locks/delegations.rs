@@ -55,6 +55,14 @@ impl Meta {
         if mode.is_some_and(|mode| !self.may_delegate(caller, &shard, mode)) {
             return Ok(DelegationResponse::Declined(Declined::Subtree));
         }
+        // No node would see what the holder reads from its cache.
+        let audited = self.cluster.view().audited.clone();
+        if mode.is_some() && audited.covers(&path) {
+            return Ok(DelegationResponse::Declined(Declined::Subtree));
+        }
+        if mode.is_some() && audited.has_any_below(&path) {
+            return Ok(DelegationResponse::Declined(Declined::Directory));
+        }
         let user = caller.principal();
         if mode == Some(DelegationMode::Write) {
             self.cluster.log_quota_updates(&shard, &user, &[]).await?;
