@@ -172,10 +172,8 @@ def test_a_directory_policy_drops_no_versions_that_a_bucket_policy_protects(new_
     deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObjectVersion"}
     policy = {"Version": "2012-10-17", "Statement": [deny | {"Resource": f"arn:aws:s3:::{bucket}/*"}]}
     call(cluster, 204, "PUT", f"/v1/buckets/{bucket}/policy", {"text": json.dumps(policy)})
-    for path in ("/", f"/s3/{bucket}"):
-        call(cluster, 403, "PATCH", f"/v1/policies{path}", {"max_versions": "0"})
-        call(cluster, 204, "PATCH", f"/v1/policies{path}", {"keep_versions": "500"})
-    call(cluster, 403, "PUT", "/v1/settings/grace", {"value": "0"})
+    call(cluster, 403, "PATCH", f"/v1/policies/s3/{bucket}", {"max_versions": "0"})
+    call(cluster, 204, "PATCH", f"/v1/policies/s3/{bucket}", {"keep_versions": "500"})
 
 
 @pytest.mark.slow

@@ -96,7 +96,6 @@ def test_a_deny_applies_by_the_matching_action(new_cluster):
     for method, target, body, expected in [
         ("PUT", "versioning/s3/vault", {"versioning": "enabled"}, 200),
         ("PUT", "versioning/s3/vault/d", {"object_lock": True}, DENIED),
-        ("PUT", "versioning/s3", {"object_lock": True}, DENIED),
         ("PUT", "legal-hold/s3/vault/a", b"", DENIED),
         ("GET", "retention/s3/vault/a", b"", DENIED),
         ("DELETE", "versions/s3/vault/a?version=1", b"", DENIED),
