@@ -132,11 +132,16 @@ impl Caller {
 
     /// Returns the restriction of the caller's credential; `None`: it is a certificate.
     pub fn scope(&self) -> Option<Scope> {
-        let of_key = self.key.as_ref().map(|key| Scope {
-            prefix: key.scope.prefix.clone(),
+        let Some(key) = &self.key else {
+            return self.context.anonymous_scope.clone();
+        };
+        // `rpc::key_scope` keeps a key whose prefix is in a snapshot within that snapshot.
+        let prefix = &key.scope.prefix;
+        let home = prefix.split_snapshot().map(|it| it.dir);
+        Some(Scope {
+            prefix: home.unwrap_or_else(|| prefix.clone()),
             actions: key.scope.actions,
-        });
-        of_key.or_else(|| self.context.anonymous_scope.clone())
+        })
     }
 
     /// Describes the caller's read of these paths, for the check against write delegations.

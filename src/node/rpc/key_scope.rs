@@ -1,10 +1,10 @@
-//! Pure: keeps a caller with an access key within the key's scope. The permissions of the key's
-//! user are checked later, as for any caller.
+//! Pure: admits the kinds of request that an access key may send. The shards decide its paths and
+//! actions, like all other access.
 
 use crate::caller::Caller;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::DfsPath;
-use dfs_proto::{Address, ClientRequest, KeyAccess, KeyScope, Op, RequestHeader, RequestPaths};
+use dfs_core::error::{AccessReason, Code, Error, Reason, Result};
+use dfs_core::types::{DfsPath, KeyAction};
+use dfs_proto::{ClientRequest, KeyAccess, KeyScope, RequestHeader, RequestPaths};
 
 /// Checks that the caller's key, if there is one, may send a request.
 ///
@@ -26,67 +26,54 @@ pub(super) fn ensure_in_scope(
     };
     let facts = request.facts();
     match facts.access {
-        KeyAccess::Read => {}
-        KeyAccess::Write => ensure_writable(scope)?,
-        KeyAccess::ReadAll => ensure_no_prefix(scope)?,
-        KeyAccess::WriteAll => {
-            ensure_writable(scope)?;
-            ensure_no_prefix(scope)?;
+        // This keeps it from adding to a shard's log, and from using up its user's keys.
+        KeyAccess::Write if scope.actions.is_read_only() => {
+            Err(denied("the access key is read-only"))
         }
+        KeyAccess::Read | KeyAccess::Write => ensure_within_snapshot(&scope.prefix, facts.paths),
+        KeyAccess::ReadAll => ensure_everywhere(scope, KeyAction::List),
+        KeyAccess::WriteAll => ensure_everywhere(scope, KeyAction::Settings),
         KeyAccess::Never(what) => {
             let error = Error::new(Code::Denied, format!("an access key cannot {what}"));
-            return Err(error.hint("run the `dfs` command with an identity"));
+            Err(error.hint("run the `dfs` command with an identity"))
         }
     }
-    let check = |path: &DfsPath| ensure_in_prefix(scope, path);
-    match facts.paths {
+}
+
+fn ensure_everywhere(scope: &KeyScope, action: KeyAction) -> Result<()> {
+    if !scope.prefix.is_root() {
+        return Err(denied(format!(
+            "the access key is limited to {}",
+            scope.prefix
+        )));
+    }
+    if !scope.actions.contains(action) {
+        return Err(Reason::from(AccessReason::NotInScope(action)).into());
+    }
+    Ok(())
+}
+
+/// A shard knows an entry of a snapshot by its live path, so it cannot keep a key for a snapshot out of the
+/// live tree.
+fn ensure_within_snapshot(prefix: &DfsPath, paths: RequestPaths<'_>) -> Result<()> {
+    if !prefix.is_snapshot_path() {
+        return Ok(());
+    }
+    let check = |path: &DfsPath| {
+        if !path.is_at_or_below(prefix) {
+            return Err(Reason::from(AccessReason::OutsidePrefix).at(path));
+        }
+        Ok(())
+    };
+    match paths {
         RequestPaths::None => Ok(()),
         RequestPaths::Entry(path) => check(path),
         RequestPaths::Dir(path) => check(&path),
         RequestPaths::Entries(paths) => paths.iter().try_for_each(check),
         RequestPaths::Files(files) => files.iter().try_for_each(|(path, _)| check(path)),
         RequestPaths::Locks(locks) => locks.iter().try_for_each(|(path, _)| check(path)),
-        RequestPaths::Ops(_, ops) => ops.iter().try_for_each(|op| ensure_op_in_prefix(scope, op)),
+        RequestPaths::Ops(..) => prefix.ensure_live(),
     }
-}
-
-fn ensure_op_in_prefix(scope: &KeyScope, op: &Op) -> Result<()> {
-    let facts = op.facts();
-    // An inode may be anywhere, but an upload was reserved by the path of the same name.
-    if matches!(facts.address, Some(Address::Entry(_))) && !facts.is_continuation {
-        ensure_no_prefix(scope)?;
-    }
-    facts
-        .paths()
-        .try_for_each(|path| ensure_in_prefix(scope, path))
-}
-
-fn ensure_in_prefix(scope: &KeyScope, path: &DfsPath) -> Result<()> {
-    if path.is_at_or_below(&scope.prefix) {
-        Ok(())
-    } else {
-        Err(outside_prefix(scope).at(path))
-    }
-}
-
-fn ensure_no_prefix(scope: &KeyScope) -> Result<()> {
-    if scope.prefix.is_root() {
-        Ok(())
-    } else {
-        Err(outside_prefix(scope))
-    }
-}
-
-fn ensure_writable(scope: &KeyScope) -> Result<()> {
-    if scope.actions.is_read_only() {
-        Err(denied("the access key is read-only"))
-    } else {
-        Ok(())
-    }
-}
-
-fn outside_prefix(scope: &KeyScope) -> Error {
-    denied(format!("the access key is limited to {}", scope.prefix))
 }
 
 fn denied(why: impl Into<String>) -> Error {

@@ -7,15 +7,20 @@ use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, run};
 use dfs_core::codec;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{Ack, DfsPath, GroupId, LeaseId, Replacement, SecretKey};
+use dfs_core::types::{
+    Ack, DfsPath, GroupId, LeaseId, Precondition, Replacement, SecretKey, UploadId,
+};
 use dfs_env::sim::SimDisk;
 use dfs_net::Peer;
-use dfs_proto::delegation::{DelegationRequest, DelegationToken};
+use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
     AccountRequest, AccountResponse, AdminRequest, AttrChanges, ClientRequest, ClientResponse,
-    ImportedKey, KeyActions, NewKey, NewUser, Op, RequestHeader, TokenRole, UserChange, key_id,
+    ImportedKey, KeyActions, LeaseOp, LockScope, MultipartQuery, NewKey, NewUser, ObjectOp,
+    ObjectStep, Op, Removal, RequestHeader, ScanMode, ScanRequest, TokenRole, UserChange,
+    VersionStep, key_id,
 };
 use dfs_root::RootCommand;
+use dfs_shard::testing as ops;
 use std::time::Duration;
 
 fn path(text: &str) -> DfsPath {
@@ -69,7 +74,27 @@ async fn holder(node: &Node, new: NewKey) -> Caller {
 
 async fn is_denied(node: &Node, caller: &Caller, request: ClientRequest) -> bool {
     let response = send(node, caller, request).await;
-    response.is_err_and(|error| error.code == Code::Denied)
+    last_failure(response.unwrap_or_else(ClientResponse::Failed)) == Some(Code::Denied)
+}
+
+/// Returns the code with which a request, or its last path, has failed.
+fn last_failure(response: ClientResponse) -> Option<Code> {
+    Some(match response {
+        ClientResponse::Failed(error) => error.code,
+        ClientResponse::Mutated { mut results, .. } => results.pop()?.err()?.reason.code(),
+        ClientResponse::Resolved(mut results) => results.pop()?.err()?.code,
+        ClientResponse::StatMany(mut results) => results.pop()?.err()?.code,
+        _ => return None,
+    })
+}
+
+fn change(seq: u64, op: Op) -> ClientRequest {
+    ClientRequest::Mutate {
+        shard: GroupId::FIRST,
+        mutation: mutation(seq, vec![op]),
+        proofs: Vec::new(),
+        ack: Ack::default(),
+    }
 }
 
 async fn add_carol(process: &TestProcess) -> Caller {
@@ -143,82 +168,192 @@ fn a_key_stands_for_its_user_until_it_expires_or_is_removed() {
 }
 
 #[test]
-fn the_holder_of_a_key_stays_within_its_scope() {
+fn only_a_key_with_settings_and_no_prefix_administers() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
         let node = &process.node;
-        let mut read_only = new_key(1, "/");
-        read_only.actions = KeyActions::READ_ONLY;
+        let with = |nonce, actions| NewKey {
+            actions,
+            ..new_key(nonce, "/")
+        };
         let callers = [
-            holder(node, read_only).await,
-            holder(node, new_key(2, "/a")).await,
-            holder(node, new_key(3, "/")).await,
+            holder(node, with(1, KeyActions::READ_ONLY)).await,
+            holder(node, with(2, KeyActions::default_for(&path("/"), true))).await,
+            holder(node, new_key(3, "/a")).await,
+            holder(node, new_key(4, "/")).await,
         ];
-        let stat = |at| ClientRequest::Stat {
-            path: path(at),
-            known: None,
-        };
-        let change = |seq, op| ClientRequest::Mutate {
-            shard: GroupId::FIRST,
-            mutation: mutation(seq, vec![op]),
-            proofs: Vec::new(),
-            ack: Ack::default(),
-        };
-        let mkdir = |at| Op::Mkdir {
-            path: path(at),
-            parents: true,
-            attrs: AttrChanges::default(),
-            posix: None,
-        };
-        let rename = Op::Rename {
-            from: path("/a/b"),
-            to: path("/b"),
-            replace: Replacement::Never,
-            posix: None,
-        };
-        let resolve = ClientRequest::Resolve {
-            files: vec![(path("/a/f"), None), (path("/f"), None)],
-            as_owner: false,
-        };
-        let gc = ClientRequest::Gc { now: false };
-        let token = AdminRequest::CreateToken {
+        let token = ClientRequest::Admin(AdminRequest::CreateToken {
             role: TokenRole::Node,
             ttl_ms: 1_000,
-        };
-        let wider = AccountRequest::CreateKey(new_key(4, "/"));
-        let as_owner = |at| ClientRequest::Resolve {
-            files: vec![(path(at), None)],
-            as_owner: true,
-        };
-        let delegation = ClientRequest::Delegation(DelegationRequest::Return(DelegationToken {
-            shard: GroupId::FIRST,
-            path: path("/b"),
-            id: LeaseId([1; 16]),
-            fence: 1,
-        }));
-        for (request, denied) in [
-            (as_owner("/a/f"), [true, false, false]),
-            (as_owner("/f"), [true, true, false]),
-            (change(1, mkdir("/a/b")), [true, false, false]),
-            (change(2, mkdir("/ab")), [true, true, false]),
-            (change(3, rename), [true, true, false]),
-            (stat("/a"), [false, false, false]),
-            (stat("/"), [false, true, false]),
-            (resolve, [false, true, false]),
-            (gc, [true, true, false]),
-            (
+        });
+        for (seq, caller) in (1..).zip(&callers) {
+            assert!(is_denied(node, caller, token.clone()).await);
+            for request in [
+                ClientRequest::Gc { now: false },
                 ClientRequest::Admin(AdminRequest::Users),
-                [true, true, false],
-            ),
-            (ClientRequest::Admin(token), [true, true, true]),
-            (ClientRequest::Account(wider), [true, true, false]),
-        ] {
-            for (caller, denied) in callers.iter().zip(denied) {
+                ClientRequest::Account(AccountRequest::CreateKey(new_key(5, "/"))),
+                ClientRequest::Account(AccountRequest::RemoveKey("NONE".into())),
+                change(2 * seq, ops::set_quota("/", Default::default())),
+                change(2 * seq + 1, ops::set_policy("/", Default::default())),
+            ] {
                 let found = is_denied(node, caller, request.clone()).await;
-                assert_eq!(found, denied, "{request:?} with {:?}", caller.key);
+                assert_eq!(found, seq < 4, "{request:?} with {:?}", caller.key);
             }
         }
-        assert!(is_denied(node, &callers[1], delegation).await);
+        process.stop();
+    });
+}
+
+fn reads_of(at: &str) -> Vec<ClientRequest> {
+    use ClientRequest as R;
+    let at = || path(at);
+    let resolve = |as_owner| R::Resolve {
+        files: vec![(path("/a/f"), None), (at(), None)],
+        as_owner,
+    };
+    let scan = ScanRequest {
+        bucket: at(),
+        prefix: String::new(),
+        delimiter: String::new(),
+        from: Vec::new(),
+        limit: 9,
+    };
+    vec![
+        R::Stat {
+            path: at(),
+            known: None,
+        },
+        R::StatMany {
+            paths: vec![path("/a"), at()],
+        },
+        R::StatVersion {
+            path: at(),
+            version: None,
+        },
+        R::List {
+            path: at(),
+            after: None,
+            limit: 9,
+            attrs: false,
+            known: None,
+            with_position: false,
+        },
+        R::Scan {
+            request: Box::new(scan),
+            mode: ScanMode::Keys,
+        },
+        resolve(false),
+        resolve(true),
+        R::Xattrs { path: at() },
+        R::Policy { path: at() },
+        R::Versions { path: at() },
+        R::Deleted { path: at() },
+        R::Snapshots { path: at() },
+        R::ShardRoots {
+            path: at(),
+            from: None,
+        },
+        R::Lifecycle { bucket: at() },
+        R::Multipart(MultipartQuery::Uploads {
+            dir: at(),
+            from: None,
+        }),
+        R::Multipart(MultipartQuery::Parts {
+            path: at(),
+            upload: UploadId([1; 16]),
+            after: 0,
+            limit: 9,
+        }),
+        R::Space(SpaceRequest::Quotas(at())),
+        R::Space(SpaceRequest::QuotasBelow {
+            path: at(),
+            from: None,
+        }),
+    ]
+}
+
+fn changes_of(at: &str) -> Vec<Op> {
+    let on_object = |step| Op::from(ObjectOp::new(&path("/"), &path(at), step));
+    let precondition = Precondition::Any;
+    let scope = LockScope::Name;
+    vec![
+        ops::mkdir(at),
+        ops::mkdir_all(at),
+        ops::put(at, "x", Precondition::Supersede),
+        ops::remove(at, Removal::Tree),
+        ops::rename(at, "/a/new", Replacement::Never),
+        ops::rename("/a/f", at, Replacement::Never),
+        ops::undelete(at),
+        ops::set_attrs(at, AttrChanges::default()),
+        ops::set_policy(at, Default::default()),
+        ops::set_quota(at, Default::default()),
+        ops::create_snapshot(at, "s"),
+        ops::remove_snapshot(at, "s"),
+        on_object(ObjectStep::Delete {
+            precondition,
+            version: None,
+        }),
+        on_object(ObjectStep::DeleteDirMarker),
+        on_object(ObjectStep::Version(None, VersionStep::SetLegalHold(true))),
+        Op::Check {
+            path: path(at),
+            precondition,
+            posix: None,
+        },
+        Op::Lease(Box::new(LeaseOp::Acquire {
+            path: path(at),
+            scope,
+            id: LeaseId([1; 16]),
+            ttl_ms: 9_000,
+        })),
+        Op::Lease(Box::new(LeaseOp::ForceRelease {
+            path: path(at),
+            scope,
+        })),
+    ]
+}
+
+#[test]
+fn a_key_of_an_administrator_learns_and_changes_nothing_outside_its_prefix() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+        let node = &process.node;
+        let mut seq = 0;
+        let mut next = |op| {
+            seq += 1;
+            change(seq, op)
+        };
+        let caller = holder(node, new_key(1, "/a")).await;
+        for (dir, creator) in [("/a", &caller), ("/ab", &Caller::first_admin())] {
+            for op in [
+                ops::mkdir(dir),
+                ops::put(&format!("{dir}/f"), "x", Precondition::Absent),
+            ] {
+                assert_eq!(
+                    last_failure(send(node, creator, next(op)).await.unwrap()),
+                    None
+                );
+            }
+        }
+        let mut admitted = Vec::new();
+        for at in [
+            "/ab",
+            "/ab/f",
+            "/ab/f/below",
+            "/missing",
+            "/missing/below",
+            "/.snap/s/a",
+        ] {
+            for request in reads_of(at)
+                .into_iter()
+                .chain(changes_of(at).into_iter().map(&mut next))
+            {
+                if !is_denied(node, &caller, request.clone()).await {
+                    admitted.push(request);
+                }
+            }
+        }
+        assert_eq!(admitted, []);
         process.stop();
     });
 }
@@ -306,10 +441,7 @@ fn each_mutation_of_a_shared_request_stays_within_the_scope_of_its_key() {
             let frame = request.encode_with(&header_of(&key.id));
             let mut caller = None;
             let served = node.serve_mutation(&sender, frame, &mut caller).await;
-            let code = match served.response {
-                ClientResponse::Failed(error) => Some(error.code),
-                _ => None,
-            };
+            let code = last_failure(served.response);
             assert_eq!(code, expected, "{request:?}");
         }
         process.stop();

@@ -46,13 +46,13 @@ pub struct RequestFacts<'a> {
 /// The access keys that may send a request. Their user needs the permission as well.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyAccess {
-    /// Those whose prefix contains the request's paths.
+    /// All. The shard decides the request's paths and actions.
     Read,
     /// Like `Read`, except read-only keys.
     Write,
-    /// Those without a prefix.
+    /// Those with the action `list` and no prefix.
     ReadAll,
-    /// Like `ReadAll`, except read-only keys.
+    /// Those with the action `settings` and no prefix.
     WriteAll,
     /// None. The text completes "an access key cannot".
     Never(&'static str),

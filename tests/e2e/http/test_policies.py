@@ -97,7 +97,7 @@ def test_an_allow_takes_no_access_away(cluster, s3, bucket, owner, writer):
     cluster.dfs("chown", f"admin:{WRITER}", f"/s3/{bucket}")
     cluster.dfs("chmod", "2770", f"/s3/{bucket}")
     # As if another member had created it. The bucket's owner is no member.
-    cluster.dfs("mkdir", "--mode", "2770", f"/s3/{bucket}/d")
+    cluster.dfs("mkdir", "--mode", "2775", f"/s3/{bucket}/d")
     cluster.dfs("chown", "http-policy-owner", f"/s3/{bucket}/d")
     assert cluster.raw("PUT", f"/{bucket}/d/before", key=writer).status == 200
     put_policy(s3, bucket, rule("Allow", WRITER, "*", "*"))

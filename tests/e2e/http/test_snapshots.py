@@ -97,3 +97,7 @@ def test_a_key_reaches_only_the_snapshots_in_its_scope(cluster, directory):
     for target in [f"snapshots{directory}", f"dirs{directory}/.snap", f"files{above}"]:
         assert cluster.api("GET", f"/v1/{target}", key=scoped).status == 403, target
     assert copy(cluster, above, f"{inner}/copy", scoped).status == 403
+    frozen = cluster.key("--prefix", f"{directory}/.snap/s")
+    assert cluster.api("GET", f"/v1/files{above}", key=frozen).body == b"x"
+    for method in ("GET", "DELETE"):
+        assert cluster.api(method, f"/v1/files{inner}/f", key=frozen).status == 403

@@ -4,6 +4,7 @@
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use dfs_core::error::{Invalid, Reason, Result};
+use dfs_core::types::KeyAction;
 use dfs_proto::{AllowLowerTolerance, Mutation, Op};
 use std::collections::BTreeSet;
 
@@ -32,7 +33,10 @@ impl Meta {
                     return Err(Reason::Invalid(Invalid::Policy).at(path));
                 }
                 // The shard lets other users only repeat the redundancy that a directory has.
-                redundancies.extend(set.redundancy.filter(|_| caller.admin));
+                let may_set = caller
+                    .scope()
+                    .is_none_or(|it| it.actions.contains(KeyAction::Settings));
+                redundancies.extend(set.redundancy.filter(|_| caller.admin && may_set));
                 sets_compression |= set.compression.is_some();
             }
         }
