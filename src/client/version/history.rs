@@ -3,6 +3,7 @@
 use crate::api::options::OpIds;
 use crate::api::report::ChangeReport;
 use crate::client::Versions;
+use dfs_access::{Action, UnderPolicy};
 use dfs_core::error::{Error, Reason, Result, VersioningReason};
 use dfs_core::limits::RETENTION_MS_MAX;
 use dfs_core::types::{
@@ -10,7 +11,7 @@ use dfs_core::types::{
     Timestamp, VersionId, Versioning,
 };
 use dfs_proto::call::client as call;
-use dfs_proto::{Effect, NewRetention, ObjectOp, ObjectStep, Op, OpOutput, VersionStep};
+use dfs_proto::{AccessFor, Effect, NewRetention, ObjectOp, ObjectStep, Op, OpOutput, VersionStep};
 use serde::Serialize;
 
 /// When a retention ends, as the user has stated it.
@@ -64,6 +65,27 @@ impl Versions<'_> {
             ..Policy::default()
         };
         self.client.fs().set_policy(dir, set, false, ids).await
+    }
+
+    /// Like [`stat`](Self::stat), but fails with `denied` where that would leave out a retention or a legal
+    /// hold that the user may not read.
+    pub async fn stat_with_locks(
+        self,
+        path: &DfsPath,
+        id: Option<VersionId>,
+        level: ReadLevel,
+    ) -> Result<FileInfo> {
+        let file = self.stat(path, id, level).await?;
+        if file.attrs.extensions.contains::<UnderPolicy>() {
+            let actions = [Action::ReadRetention, Action::ReadLegalHold];
+            let report = self
+                .client
+                .fs()
+                .access(path, &actions, AccessFor::Caller)
+                .await?;
+            report.ensure_allowed(path)?;
+        }
+        Ok(file)
     }
 
     /// Returns one version or delete marker of a name; `None`: the latest.

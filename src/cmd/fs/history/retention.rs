@@ -243,7 +243,10 @@ async fn stat(
     version: Option<VersionId>,
     level: ReadLevel,
 ) -> Outcome<FileInfo> {
-    let file = client.versioning().stat(path, version, level).await;
+    let file = client
+        .versioning()
+        .stat_with_locks(path, version, level)
+        .await;
     explain_dir(client, path, file).await
 }
 

@@ -127,7 +127,7 @@ pub(super) async fn get_retention(
     let version = version_id(query.version)?;
     let versioning = caller.client().versioning();
     let file = versioning
-        .stat(&path, version, ReadLevel::Linearizable)
+        .stat_with_locks(&path, version, ReadLevel::Linearizable)
         .await?;
     Ok(Json(VersionLockJson::new(&path, &file)).into_response())
 }
