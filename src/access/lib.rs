@@ -40,7 +40,10 @@ mod target;
 mod tests;
 mod verdict;
 
-pub use acl::{AccessAcl, Acl, AclEntry, AclTag, DefaultAcl};
+pub use acl::{
+    AccessAcl, Acl, AclChange, AclChanges, AclClause, AclEdit, AclEntry, AclKind, AclTag, Acls,
+    DefaultAcl, rights_text,
+};
 pub use action::Action;
 pub use bucket::Bucket;
 pub use decide::decide;

@@ -158,6 +158,9 @@ pub const LINK_TARGET_BYTES_MAX: usize = 4_095;
 pub const XATTRS_BYTES_MAX: usize = 64 << 10;
 /// Length of the name of an extended attribute (Linux `XATTR_NAME_MAX`).
 pub const XATTR_NAME_BYTES_MAX: usize = 255;
+/// Named users and groups of one POSIX ACL. It then takes under 500 bytes, which every listing of its
+/// entry carries, and so do the change rows and child shards below a directory.
+pub const ACL_NAMED_MAX: usize = 64;
 /// Sources of one `concat`; the number of parts that S3 allows in an upload.
 pub const CONCAT_SOURCES_MAX: usize = 10_000;
 /// The first uid and gid that is assigned automatically, above those of imported trees.

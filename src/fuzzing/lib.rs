@@ -122,6 +122,7 @@ pub const TARGETS: &[Target] = &[
         versioning::inputs,
         600,
     ),
+    target("acl", posix::acl, posix::acls, 2_000),
     target("backup", backup::backup, backup::backup_files, 2_000),
     target(
         "bucket_policy",

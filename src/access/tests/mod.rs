@@ -1,5 +1,6 @@
 //! Tests of [`decide`](crate::decide()), by topic.
 
+mod acls;
 mod fixtures;
 mod moves;
 mod order;

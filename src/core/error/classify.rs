@@ -63,7 +63,7 @@ impl Reason {
             | R::RangeLocked { .. }
             | R::LeaseLost => Code::Locked,
             R::NoSuchLease => Code::NotFound,
-            R::InvalidTtl => Code::Usage,
+            R::InvalidTtl | R::Acl(_) => Code::Usage,
             R::TooManyLeases { .. } | R::TooManyUserShards { .. } => Code::NoSpace,
             R::OnlyAdminForcesUnlock => Code::Denied,
             R::Unknown(code) => code,

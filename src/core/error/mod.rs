@@ -14,6 +14,7 @@
 //! - `wording`: the message and hint for each reason.
 
 mod access;
+mod acl;
 mod classify;
 mod code;
 mod quota;
@@ -25,6 +26,7 @@ mod watch;
 mod wording;
 
 pub use access::AccessReason;
+pub use acl::AclReason;
 pub use code::Code;
 pub use reason::{Invalid, Reason};
 pub use report::{Error, Result};

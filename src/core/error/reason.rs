@@ -8,6 +8,7 @@
 //! ```
 
 use crate::error::access::AccessReason;
+use crate::error::acl::AclReason;
 use crate::error::code::Code;
 use crate::error::versioning::VersioningReason;
 use crate::error::watch::WatchEnd;
@@ -344,6 +345,7 @@ pub enum Reason {
 
     // --- policies, scopes and ceilings ---
     Access(AccessReason),
+    Acl(AclReason),
 }
 
 /// How a request is malformed.
@@ -391,6 +393,12 @@ impl Reason {
             | Reason::Replaced { current } => Some(current),
             _ => None,
         }
+    }
+}
+
+impl From<AclReason> for Reason {
+    fn from(reason: AclReason) -> Reason {
+        Reason::Acl(reason)
     }
 }
 
