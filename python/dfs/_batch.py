@@ -86,9 +86,10 @@ class Changes(ABC, Generic[R]):
         """Makes the content of an old version current again."""
         return self._apply({"op": "restore", "path": remote_path(path), "version": version})
 
-    def mkdir(self, path: Path, *, parents: bool = False, mode: int = 0o755) -> None:
+    def mkdir(self, path: Path, *, parents: bool = False, mode: int | None = None) -> None:
         """Creates a directory. With `parents` it also creates its ancestors, and accepts that it exists."""
-        self._apply({"op": "mkdir", "path": remote_path(path), "parents": parents, "mode": _octal(mode)})
+        chosen = {} if mode is None else {"mode": _octal(mode)}
+        self._apply({"op": "mkdir", "path": remote_path(path), "parents": parents, **chosen})
 
     def remove(
         self, path: Path, *, recursive: bool = False, if_match: str | None = None, purge: bool = False

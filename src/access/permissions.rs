@@ -1,6 +1,6 @@
 //! Pure: owners, mode bits and ACLs, as Linux evaluates them.
 
-use crate::acl::{AccessAcl, Acl, AclEntry, AclTag};
+use crate::acl::{AccessAcl, Acl, AclEntry, AclTag, Acls};
 use crate::principal::User;
 use dfs_core::types::{Attrs, Gid, Uid};
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,16 @@ impl Permissions {
         entries.fold(self.mode & self.mode >> 3 & 0o7, |all, entry| {
             all & entry.rights
         })
+    }
+
+    /// See [`Acls::plain_mode`].
+    pub fn plain_mode(&self) -> u16 {
+        let access = self.acl.clone();
+        Acls {
+            access,
+            default: None,
+        }
+        .plain_mode(self.mode)
     }
 
     /// Returns whether they give a user all `wanted` rights, a union of [`READ`], [`WRITE`] and
@@ -89,41 +99,5 @@ impl From<&Attrs> for Permissions {
             mode: attrs.mode,
             acl: attrs.extensions.get().map(|AccessAcl(acl)| acl),
         }
-    }
-}
-
-/// For the checks that do not go through `decide` yet.
-impl User {
-    /// See [`Permissions::admit`].
-    pub fn may(&self, on: impl Into<Permissions>, wanted: u16) -> bool {
-        on.into().admit(self, wanted)
-    }
-
-    /// Returns whether the user is the owner or an administrator.
-    pub fn owns(&self, on: impl Into<Permissions>) -> bool {
-        self.admin || on.into().uid == self.uid
-    }
-
-    /// Returns whether the user may learn a file's ETag.
-    pub fn may_see_etag(&self, file: &Attrs) -> bool {
-        self.owns(file) || self.may(file, READ) || self.may(file, WRITE)
-    }
-
-    /// Checks search permission on the directory at `depth`.
-    pub fn search(
-        &self,
-        dir: impl Into<Permissions>,
-        depth: usize,
-    ) -> Result<(), dfs_core::error::Reason> {
-        let denial = dfs_core::error::Reason::NoSearchPermission {
-            depth: depth as u16,
-        };
-        self.may(dir, SEARCH).then_some(()).ok_or(denial)
-    }
-}
-
-impl From<&Permissions> for Permissions {
-    fn from(permissions: &Permissions) -> Permissions {
-        permissions.clone()
     }
 }

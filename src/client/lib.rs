@@ -212,6 +212,7 @@ pub use transfer::pacer::Pacer;
 // What the signatures above mention, so that a program needs no other crate of the workspace.
 pub use dfs_access as access;
 pub use dfs_core::config::cluster::Setting;
+pub use dfs_core::error::AclReason;
 pub use dfs_core::error::{AccessReason, Code, Error, Reason, Result, VersioningReason, WatchEnd};
 pub use dfs_core::{limits, types};
 pub use dfs_env::real::env as real_env;

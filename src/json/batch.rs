@@ -218,7 +218,10 @@ impl Operation {
             } => BatchOp::Plain(Op::Mkdir {
                 path: parsed(path)?,
                 parents,
-                attrs: AttrChanges::mode(mode.as_deref().map_or(Ok(0o755), parse_mode)?),
+                attrs: match mode {
+                    Some(mode) => AttrChanges::mode(parse_mode(&mode)?),
+                    None => AttrChanges::default(),
+                },
                 posix: None,
             }),
             O::Rm {

@@ -107,6 +107,8 @@ pub struct DelegationGrant {
     /// Whether the holder may rely on the rights of an administrator; false while any user has a quota.
     /// A renewal is declined if the user's rights have changed.
     pub is_admin: bool,
+    /// A directory below has an administrator's setting, so removing or renaming a directory may be denied.
+    pub has_admin_dirs: bool,
 }
 
 /// A hash of the state of a subtree and of the user's rights. If two grants or renewals of a path have

@@ -2,6 +2,7 @@
 //! of the previous backup are unchanged.
 
 use crate::format::{BackupEntry, Base64, Hex};
+use dfs_client::access::Acls;
 use dfs_client::{DirInfo, EntryInfo};
 use dfs_core::codec;
 use dfs_core::types::{
@@ -52,10 +53,12 @@ pub(super) fn file_entry(name: Name, file: &FileInfo, xattrs: &Xattrs) -> Backup
 }
 
 fn with_attrs(entry: BackupEntry, attrs: &Attrs, xattrs: &Xattrs) -> BackupEntry {
+    let mut xattrs = xattrs.clone();
+    Acls::of(attrs).add_to(&mut xattrs, attrs.mode);
     let xattrs = xattrs
         .0
-        .iter()
-        .map(|(name, value)| (name.clone(), Base64(value.clone())));
+        .into_iter()
+        .map(|(name, value)| (name, Base64(value)));
     BackupEntry {
         mode: attrs.mode,
         uid: attrs.uid,

@@ -17,6 +17,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
+/// What the two ACLs of an entry may add to its extended attributes.
+const ACLS_BYTES_MAX: usize = 2_048;
+
 /// The largest part. The longest line is that of a huge directory: 9 MB for 100 million entries.
 pub const LISTING_BYTES_MAX: u32 = 16 << 20;
 /// A part ends once it has this many bytes.
@@ -152,7 +155,7 @@ impl BackupEntry {
                 .iter()
                 .all(|part| (1..=LISTING_BYTES_MAX).contains(&part.len))
             && self.xattrs.keys().all(|name| Xattrs::is_valid_name(name))
-            && xattr_bytes.sum::<usize>() <= XATTRS_BYTES_MAX;
+            && xattr_bytes.sum::<usize>() <= XATTRS_BYTES_MAX + ACLS_BYTES_MAX;
         if is_valid {
             return Ok(());
         }

@@ -6,6 +6,7 @@
 use crate::format::{BackupEntry, BackupExtent, BlobRef, Manifest};
 use crate::repository::BlobReader;
 use bytes::Bytes;
+use dfs_client::access::Acls;
 use dfs_client::{PartStore, RestoreContent, RestoreEntry, RestoreFile, RestorePart};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Kind, Policy, S3Checksum, Special, Xattrs};
@@ -117,14 +118,23 @@ impl BackupWalk {
             .xattrs
             .into_iter()
             .map(|(name, value)| (name, value.0));
+        let mut xattrs = Xattrs(xattrs.collect());
+        let mut mode = entry.mode;
+        // A backup may hold any value under the name of an ACL, which must not cost its file.
+        let acls = Acls::take_from(&mut xattrs).unwrap_or_else(|_| {
+            tracing::warn!(%path, "its ACL is malformed or too long, so only its owner gets access");
+            mode &= !0o077;
+            Acls::default()
+        });
         Ok(RestoreEntry {
             content: content.map_err(|error| self.error_at(&path, error))?,
             path,
-            mode: entry.mode,
+            mode,
             owner: (entry.uid, entry.gid),
             mtime: entry.mtime,
             atime: entry.atime,
-            xattrs: Xattrs(xattrs.collect()),
+            xattrs,
+            acls,
         })
     }
 

@@ -10,7 +10,7 @@ use crate::rpc::component::{Intercepted, Interceptor, Rpc};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, FileVersion, GroupId, Name};
 use dfs_proto::delegation::{DelegationMode, HolderId};
-use dfs_proto::{ClientRequest, EntryInfo, Op, OpOutput, Page, Resolved};
+use dfs_proto::{ClientRequest, EntryInfo, Op, OpOutput, Page, RequestedRole, Resolved};
 use futures::future::BoxFuture;
 use std::any::Any;
 use std::sync::Arc;
@@ -150,8 +150,8 @@ impl Interceptor for Holder {
         Box::pin(self.cached_resolve(path, version))
     }
 
-    fn queue<'a>(&'a self, op: &'a Op) -> Intercepted<'a, OpOutput> {
-        Box::pin(self.try_queue(op))
+    fn queue<'a>(&'a self, op: &'a Op, role: RequestedRole) -> Intercepted<'a, OpOutput> {
+        Box::pin(self.try_queue(op, role))
     }
 
     fn before_read<'a>(

@@ -5,13 +5,15 @@
 use super::tree::{Node, Tree, UNVERSIONED, ancestors};
 use crate::state::reported::{new_attrs, set_attrs, written};
 use bytes::Bytes;
+use dfs_access::Acls;
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_core::types::{
-    Attrs, Content, DfsPath, Extent, Kind, Precondition, RecursiveStats, Replacement, Timestamp,
+    Attrs, Content, DfsPath, ETag, Extent, Kind, Precondition, RecursiveStats, Replacement,
+    Timestamp,
 };
 use dfs_proto::delegation::DelegationGrant;
 use dfs_proto::{
-    AttrChanges, Body, DirInfo, Edit, Effect, EntryInfo, Op, OpOutput, Removal, Write,
+    AttrChanges, Body, DirInfo, Edit, Effect, EntryInfo, Op, OpOutput, PosixAttrs, Removal, Write,
 };
 
 /// The owner's permission to read.
@@ -40,7 +42,9 @@ pub(super) fn apply(
             let mut attrs = new_attrs(output.etag.id, &reported);
             set_attrs(&mut attrs, &reported, changes);
             tree.reset(path);
-            if is_known_after(grant, &attrs, Kind::Dir, changes) {
+            if inherit(tree, path, &mut attrs, Kind::Dir, changes)
+                && is_known_after(grant, &attrs, Kind::Dir, changes)
+            {
                 let stats = RecursiveStats::default();
                 tree.set_empty_dir(path, DirInfo::new(attrs, UNVERSIONED, stats));
             }
@@ -48,28 +52,7 @@ pub(super) fn apply(
             count_dirs(tree, path, 1);
         }
         (Op::Write(write), Effect::Attrs(reported)) => {
-            let creates = match write.precondition {
-                Precondition::Absent => true,
-                Precondition::Matches(_) | Precondition::Is(_) => false,
-                _ => return None,
-            };
-            let before = tree.file(path).cloned();
-            // A write may drop an extended attribute, or take over the file with new attributes.
-            let is_known = before.as_ref().map_or(creates, |it| {
-                it.attrs.xattrs.is_none() && owns_with(grant, &it.attrs, 0)
-            });
-            let mut file = written(before, output.etag, grant.uid, &reported, 0, &write.attrs);
-            tree.reset(path);
-            if is_known && is_known_after(grant, &file.attrs, Kind::File, &write.attrs) {
-                if let Body::Special(special) = &write.body {
-                    file.content = Content::Special(special.clone());
-                    tree.set(path, Some(EntryInfo::File(file)));
-                } else if let Some(content) = content {
-                    tree.set(path, Some(EntryInfo::File(file)));
-                    tree.set_inline_content(path, content);
-                }
-            }
-            change_parent(tree, path, creates.then_some(reported.ctime));
+            apply_write(tree, grant, path, write, output.etag, &reported, content)?;
         }
         (Op::SetAttrs { attrs: changes, .. }, Effect::Attrs(reported)) => {
             let is_known = tree.info_mut(path).is_some_and(|info| {
@@ -108,6 +91,60 @@ pub(super) fn apply(
         _ => return None,
     }
     Some(())
+}
+
+fn apply_write(
+    tree: &mut Tree,
+    grant: &DelegationGrant,
+    path: &DfsPath,
+    write: &Write,
+    etag: ETag,
+    reported: &PosixAttrs,
+    content: Option<Bytes>,
+) -> Option<()> {
+    let creates = match write.precondition {
+        Precondition::Absent => true,
+        Precondition::Matches(_) | Precondition::Is(_) => false,
+        _ => return None,
+    };
+    let kind = match &write.body {
+        Body::Special(special) => special.kind(),
+        _ => Kind::File,
+    };
+    let before = tree.file(path).cloned();
+    // A write may drop an extended attribute, or take over the file with new attributes.
+    let is_known = before.as_ref().map_or(creates, |it| {
+        it.kind() == kind && it.attrs.xattrs.is_none() && owns_with(grant, &it.attrs, 0)
+    });
+    let mut file = written(before, etag, grant.uid, reported, 0, &write.attrs);
+    tree.reset(path);
+    let has_acls = !creates || inherit(tree, path, &mut file.attrs, kind, &write.attrs);
+    if is_known && has_acls && is_known_after(grant, &file.attrs, Kind::File, &write.attrs) {
+        if let Body::Special(special) = &write.body {
+            file.content = Content::Special(special.clone());
+            tree.set(path, Some(EntryInfo::File(file)));
+        } else if let Some(content) = content {
+            tree.set(path, Some(EntryInfo::File(file)));
+            tree.set_inline_content(path, content);
+        }
+    }
+    change_parent(tree, path, creates.then_some(reported.ctime));
+    Some(())
+}
+
+/// Gives a new entry the ACLs that it has inherited. Returns false if its directory is not known.
+fn inherit(
+    tree: &Tree,
+    path: &DfsPath,
+    attrs: &mut Attrs,
+    kind: Kind,
+    changes: &AttrChanges,
+) -> bool {
+    let Some(parent) = path.parent().and_then(|dir| tree.dir(&dir)) else {
+        return false;
+    };
+    changes.inherit_acls(attrs, kind, &Acls::of(&parent.attrs));
+    true
 }
 
 /// Returns the entire content that a file will have after an operation, if that is small and known.

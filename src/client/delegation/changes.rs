@@ -7,7 +7,7 @@ use crate::rpc::component::Rpc;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, GroupId, Precondition};
 use dfs_proto::delegation::{DelegationMode, HolderId};
-use dfs_proto::{LeaseOp, Op, OpOutput};
+use dfs_proto::{LeaseOp, Op, OpOutput, RequestedRole};
 
 /// A change in flight. Unless its results are recorded first, dropping it makes its outcome unknown.
 struct InFlight<'a> {
@@ -29,7 +29,7 @@ impl Drop for InFlight<'_> {
 
 impl Holder {
     /// Queues an operation and returns its output; `None`: the caller must send it.
-    pub(super) async fn try_queue(&self, op: &Op) -> Result<Option<OpOutput>> {
+    pub(super) async fn try_queue(&self, op: &Op, role: RequestedRole) -> Result<Option<OpOutput>> {
         if !self.options.write_behind {
             return Ok(None);
         }
@@ -64,7 +64,7 @@ impl Holder {
                 return None;
             }
             let was_due = state.queue.is_due();
-            let output = state.enqueue(op, &delegation, now);
+            let output = state.enqueue(op, role, &delegation, now);
             let needs_sender =
                 output.is_some() && !std::mem::replace(&mut state.queue.has_sender, true);
             Some((output, needs_sender, !was_due && state.queue.is_due()))

@@ -6,6 +6,7 @@
 use super::apply::{OWNER_ALL, owns_with};
 use super::tree::{Tree, ancestors};
 use bytes::Bytes;
+use dfs_access::{AclChange, Acls, PublicObject};
 use dfs_core::limits::LINK_TARGET_BYTES_MAX;
 use dfs_core::types::{
     Attrs, DfsPath, ETag, ErasedVersions, FileId, FileInfo, FileVersion, Generation, Kind,
@@ -41,6 +42,7 @@ impl Predictor<'_> {
             Op::Mkdir { attrs: changes, .. } if entry.is_none() => {
                 let parent = self.parent(path, options.dir)?;
                 let mut attrs = self.changed(self.new_attrs(parent, 0o755), Kind::Dir, changes)?;
+                attrs.mode = changes.mode_of_new(Kind::Dir, attrs.mode, &Acls::of(parent));
                 attrs.mode |= parent.mode & SET_GID;
                 Some(output(dir_etag(self.new_id), Effect::Attrs(attrs)))
             }
@@ -77,7 +79,9 @@ impl Predictor<'_> {
                 self.parent(path, options.dir)?;
                 require(match entry?.kind() {
                     Kind::Dir => {
-                        *what == Removal::EmptyDir && self.tree.list(path, None, 1)?.0.is_empty()
+                        *what == Removal::EmptyDir
+                            && !self.grant.has_admin_dirs
+                            && self.tree.list(path, None, 1)?.0.is_empty()
                     }
                     _ => *what == Removal::File,
                 })?;
@@ -95,13 +99,13 @@ impl Predictor<'_> {
 
     fn create(&self, parent: &Attrs, write: &Write) -> Option<OpOutput> {
         require(write.precondition == Precondition::Absent)?;
-        let (size, mode) = match &write.body {
-            Body::Replace { checksum: None, .. } => (self.content?.len(), 0o644),
+        let (kind, size, mode) = match &write.body {
+            Body::Replace { checksum: None, .. } => (Kind::File, self.content?.len(), 0o644),
             Body::Special(Special::Symlink(target)) => {
                 require(
                     (1..=LINK_TARGET_BYTES_MAX).contains(&target.len()) && !target.contains(&0),
                 )?;
-                (target.len(), 0o777)
+                (Kind::Symlink, target.len(), 0o777)
             }
             _ => return None,
         };
@@ -111,10 +115,9 @@ impl Predictor<'_> {
             generation,
             ..self.new_attrs(parent, mode)
         };
-        Some(output(
-            etag,
-            Effect::Attrs(self.changed(attrs, Kind::File, &write.attrs)?),
-        ))
+        let mut attrs = self.changed(attrs, kind, &write.attrs)?;
+        attrs.mode = write.attrs.mode_of_new(kind, attrs.mode, &Acls::of(parent));
+        Some(output(etag, Effect::Attrs(attrs)))
     }
 
     fn write(&self, file: &FileInfo, write: &Write, options: &PosixOptions) -> Option<OpOutput> {
@@ -162,7 +165,10 @@ impl Predictor<'_> {
                     .contains::<Quota>(),
             )?;
         }
+        // Only the shard knows whether a public ACL would gain an effect.
+        require(!moved.attrs()?.extensions.contains::<PublicObject>())?;
         if let EntryInfo::Dir(dir) = moved {
+            require(!self.grant.has_admin_dirs)?;
             // Only the shard knows whether the paths below it, also in the trash, may get longer.
             require(to.depth() <= from.depth() && to.as_str().len() <= from.as_str().len())?;
             require(owns_with(self.grant, &dir.attrs, OWNER_ALL))?;
@@ -235,6 +241,12 @@ impl Predictor<'_> {
         require(
             changes.xattrs.is_none() && (changes.mode.clear | changes.mode.set) & !MODE_BITS == 0,
         )?;
+        if let Some(acls) = &changes.acls {
+            // Only an edit depends on the present ACLs.
+            let is_edit = |change: &AclChange| matches!(change, AclChange::Edit(_));
+            require(!is_edit(&acls.access) && !is_edit(&acls.default))?;
+            acls.apply(kind, Acls::default(), attrs.mode).ok()?;
+        }
         if (changes.uid.is_some() || changes.gid.is_some()) && kind != Kind::Dir {
             attrs.mode &= !SET_ID_BITS;
         }

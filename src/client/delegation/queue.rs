@@ -8,7 +8,7 @@ use dfs_core::error::Error;
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use dfs_core::types::{DfsPath, FileId};
 use dfs_proto::delegation::Stamp;
-use dfs_proto::{Op, OpOutput};
+use dfs_proto::{Op, OpOutput, RequestedRole};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -33,6 +33,7 @@ pub(super) struct Queue {
 #[derive(Clone)]
 pub(super) struct QueuedChange {
     pub op: Op,
+    pub role: RequestedRole,
     pub stamp: Stamp,
     /// What its caller was told.
     pub output: OpOutput,
@@ -94,12 +95,14 @@ impl Queue {
         self.changes.push_back(change);
     }
 
-    /// Returns the first changes, up to `limit`, that fit in one request under one delegation.
+    /// Returns the first changes, up to `limit`, that fit in one request under one delegation and role.
     pub fn next_batch(&self, limit: usize) -> Vec<QueuedChange> {
         let mut bytes = 0;
         let fits = |change: &&QueuedChange| {
             bytes += change.bytes();
-            bytes <= BATCH_BYTES_MAX && Arc::ptr_eq(&change.delegation, &self.changes[0].delegation)
+            bytes <= BATCH_BYTES_MAX
+                && change.role == self.changes[0].role
+                && Arc::ptr_eq(&change.delegation, &self.changes[0].delegation)
         };
         self.iter().take(limit).take_while(fits).cloned().collect()
     }

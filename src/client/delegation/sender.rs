@@ -5,8 +5,8 @@ use super::queue::QueuedChange;
 use crate::rpc::change::{ChangeRequest, OUTCOME_WAIT};
 use dfs_core::error::{Code, Error};
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_proto::OpOutput;
 use dfs_proto::delegation::QueuedBatch;
+use dfs_proto::{OpOutput, RequestContext};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -62,7 +62,9 @@ impl Holder {
             }),
             ..ChangeRequest::new(batch.iter().map(|change| change.op.clone()).collect())
         };
-        let rpc = self.rpc.as_holder(Some(delegation.holder));
+        let mut rpc = self.rpc.as_holder(Some(delegation.holder));
+        let role = batch[0].role;
+        rpc.set_context(RequestContext { role, facts: None });
         let response = rpc.send_to_shard(token.shard, &request).await;
         let response = response.map_err(|error| (batch.len() / 2, error))?;
         match response.cause_of_abort() {

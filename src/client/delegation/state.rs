@@ -10,7 +10,7 @@ use super::tree::{Node, Tree};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, FileId, Timestamp};
 use dfs_proto::delegation::{DelegationMode, HolderId, Stamp};
-use dfs_proto::{Effect, Op, OpOutput, PosixAttrs};
+use dfs_proto::{Effect, Op, OpOutput, PosixAttrs, RequestedRole};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -262,6 +262,7 @@ impl State {
     pub fn enqueue(
         &mut self,
         op: &Op,
+        role: RequestedRole,
         delegation: &Arc<Delegation>,
         now: Duration,
     ) -> Option<OpOutput> {
@@ -318,6 +319,7 @@ impl State {
         footprints.iter().for_each(|it| self.note_in_reads(it));
         self.queue.push(QueuedChange {
             op: op.clone(),
+            role,
             stamp: Stamp { time, file_id },
             output,
             footprints,

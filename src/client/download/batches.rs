@@ -4,6 +4,7 @@
 use crate::download::place::Download;
 use crate::fs::walk::{TreeWalk, WalkEntry, WalkOptions, WalkStep};
 use crate::local::{Attributes, Dir, Entry};
+use dfs_access::Acls;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{Attrs, DfsPath, FileId, Kind, Name, SnapshotId, Xattrs};
@@ -157,7 +158,7 @@ impl<'a> GetBatches<'a> {
         } else {
             Xattrs::default()
         };
-        let mode = attrs.mode;
+        let mode = Acls::of(&attrs).plain_mode(attrs.mode);
         let adopt_any = options.archive;
         let make_dir = move || target.make_dir(mode, adopt_any);
         let made = client.env().run_blocking(make_dir).await?;

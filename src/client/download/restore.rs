@@ -308,7 +308,7 @@ impl LocalWriter {
     }
 
     fn enter_dir(&self, entry: &RestoreEntry, name: &Entry) -> Result<()> {
-        let made = name.make_dir(entry.mode, self.options.archive)?;
+        let made = name.make_dir(entry.acls.plain_mode(entry.mode), self.options.archive)?;
         self.open_dirs.lock().push(Arc::new(TreeDir {
             dir: made.dir,
             attributes: made.is_adopted.then(|| self.attributes_of(entry)),

@@ -90,19 +90,20 @@ impl<'a> Fs<'a> {
         })
     }
 
-    /// Creates a directory with the permission bits `mode`. With `parents`, also creates missing
+    /// Creates a directory with the permission bits `mode`, as far as a default ACL permits them. `None` is
+    /// 0755, or all that such an ACL permits. With `parents`, also creates missing
     /// ancestors and accepts an existing directory. Fails like [`change`](Fs::change).
     pub async fn mkdir(
         self,
         path: &DfsPath,
-        mode: u16,
+        mode: impl Into<Option<u16>>,
         parents: bool,
         ids: &OpIds,
     ) -> Result<ChangeReport> {
         let op = Op::Mkdir {
             path: path.clone(),
             parents,
-            attrs: AttrChanges::mode(mode),
+            attrs: mode.into().map(AttrChanges::mode).unwrap_or_default(),
             posix: None,
         };
         self.change(op, ids).await

@@ -14,7 +14,7 @@ use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::INLINE_BYTES_MAX;
 use dfs_core::types::{DfsPath, ETag, FileInfo, Precondition};
-use dfs_proto::{Body, LockToken, Op, PosixOptions, Proof, Target, Write};
+use dfs_proto::{Body, LockToken, Op, PosixOptions, Proof, RequestContext, Target, Write};
 use futures::future::BoxFuture;
 use std::ops::Range;
 use std::time::Duration;
@@ -368,7 +368,10 @@ impl FileHandle {
         };
         let client = &self.place.client;
         let tokens = client.lock_tokens().iter().chain(tokens).cloned();
-        let client = client.with_lock_tokens(tokens);
+        let mut client = client.with_lock_tokens(tokens);
+        if let Some(role) = self.role {
+            client.rpc.set_context(RequestContext { role, facts: None });
+        }
         self.in_flight = Some(InFlight::start(client, change, holders, sent));
     }
 }

@@ -18,7 +18,7 @@ use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, ETag, FileId, FileInfo, Generation};
-use dfs_proto::AttrChanges;
+use dfs_proto::{AttrChanges, RequestedRole};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +62,8 @@ pub struct FileHandle {
     pub(super) candidates: Candidates,
     /// The attributes that the next commit changes.
     pub(super) attrs: AttrChanges,
+    /// The role of its commits; `None`: the client's.
+    pub(super) role: Option<RequestedRole>,
     /// A commit whose outcome the handle has not seen yet.
     pub(super) in_flight: Option<InFlight>,
     /// The changes may have been committed, and there is no way to find out.
@@ -127,6 +129,7 @@ impl<'a> Files<'a> {
             filling: Filling::default(),
             candidates: Candidates::default(),
             attrs: AttrChanges::default(),
+            role: None,
             in_flight: None,
             is_in_doubt: false,
             own: None,

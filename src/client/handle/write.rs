@@ -4,10 +4,11 @@ use crate::handle::file::FileHandle;
 use crate::handle::pieces::Piece;
 use crate::handle::slice::{self, FileSlice};
 use crate::handle::source::ContentSource;
+use dfs_access::Acls;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::FILE_BYTES_MAX;
 use dfs_core::types::SET_ID_BITS;
-use dfs_proto::AttrChanges;
+use dfs_proto::{AttrChanges, RequestedRole};
 use futures::future::BoxFuture;
 use std::ops::Range;
 use std::sync::Arc;
@@ -155,7 +156,7 @@ impl FileHandle {
         })
     }
 
-    /// Adds to the attribute changes of the next commit. A change of extended attributes takes the
+    /// Adds to the attribute changes of the next commit. A change of extended attributes or ACLs takes the
     /// place of an earlier one. Of another user's file, a commit of content changes only the
     /// modification time and the extended attributes.
     pub fn set_attrs(&mut self, changes: AttrChanges) {
@@ -170,6 +171,23 @@ impl FileHandle {
         staged.mtime = changes.mtime.or(staged.mtime);
         staged.atime = changes.atime.or(staged.atime);
         staged.xattrs = changes.xattrs.or(staged.xattrs.take());
+        staged.acls = changes.acls.or(staged.acls.take());
+        staged.umask |= changes.umask;
+    }
+
+    /// Completes the attributes of a file that the handle has just created, in a directory with these ACLs.
+    /// The shard's reply has only the mode.
+    #[doc(hidden)]
+    pub fn inherit_acls(&mut self, parent: &Acls) {
+        if let Some(file) = &mut self.info {
+            parent.for_child(file.kind()).store_in(&mut file.attrs);
+        }
+    }
+
+    /// Sets the role in which further commits are made, instead of the client's.
+    #[doc(hidden)]
+    pub fn set_role(&mut self, role: RequestedRole) {
+        self.role = Some(role);
     }
 
     /// Returns the attribute changes of the next commit.

@@ -4,6 +4,7 @@
 use crate::local::entry::{Dir, Entry};
 use crate::local::error::local_io_error;
 use crate::transfer::report::NotKept;
+use dfs_access::{AclKind, Acls};
 use dfs_core::error::Result;
 use dfs_core::limits::XATTRS_BYTES_MAX;
 use dfs_core::types::{Attrs, Gid, SET_ID_BITS, Timestamp, Uid, Xattrs};
@@ -23,6 +24,8 @@ pub(crate) struct Attributes {
     /// `None` also drops the set-id bits, which must not pass to another owner.
     owner: Option<(Uid, Gid)>,
     xattrs: Xattrs,
+    /// `None`: the entry keeps those that it has inherited.
+    acls: Option<Acls>,
     /// The entry loses its other extended attributes.
     removes_other_xattrs: bool,
     /// What the entry has in the cluster, but was not asked for.
@@ -51,6 +54,7 @@ impl Attributes {
             mtime: attrs.mtime,
             owner: Some((attrs.uid, attrs.gid)),
             xattrs,
+            acls: Some(Acls::of(attrs)),
             removes_other_xattrs: false,
             left_out: NotKept::default(),
         }
@@ -59,11 +63,14 @@ impl Attributes {
     /// Selects the permissions and the modification time. An entry of `reader` does not lose its
     /// owner by becoming the local user's.
     pub(crate) fn basic(attrs: &Attrs, reader: Uid) -> Attributes {
+        let acls = Acls::of(attrs);
         Attributes {
+            mode: acls.plain_mode(attrs.mode),
+            acls: None,
             owner: None,
             left_out: NotKept {
                 owners: u64::from(attrs.uid != reader),
-                xattrs: u64::from(attrs.xattrs.is_some()),
+                xattrs: u64::from(attrs.xattrs.is_some() || !acls.is_empty()),
                 ..NotKept::default()
             },
             ..Attributes::all(attrs, Xattrs::default())
@@ -72,7 +79,7 @@ impl Attributes {
 
     /// Counts these extended attributes of the source as not kept.
     pub(crate) fn leaving_out(mut self, xattrs: &Xattrs) -> Attributes {
-        self.left_out.xattrs = u64::from(!xattrs.0.is_empty());
+        self.left_out.xattrs |= u64::from(!xattrs.0.is_empty());
         self
     }
 
@@ -94,16 +101,41 @@ impl Attributes {
             None => false,
         };
         not_kept.owners += u64::from(self.owner.is_some() && !has_owner);
-        not_kept.xattrs += u64::from(!self.apply_xattrs(inode)?);
-        let mode = if has_owner {
+        let has_xattrs = self.apply_xattrs(inode)?;
+        let has_acls = self.apply_acls(inode);
+        not_kept.xattrs += u64::from(!has_xattrs || !has_acls);
+        let mut mode = if has_owner {
             self.mode
         } else {
             self.mode & !SET_ID_BITS | inherited & SET_ID_BITS
         };
         not_kept.set_id_bits += u64::from(self.mode & !mode != 0);
+        if !has_acls {
+            mode = self.plain_mode(mode);
+        }
         inode.set_mode(Mode::from(u32::from(mode)))?;
         inode.set_mtime(self.mtime)?;
         Ok(not_kept)
+    }
+
+    fn plain_mode(&self, mode: u16) -> u16 {
+        self.acls
+            .as_ref()
+            .map_or(mode, |acls| acls.plain_mode(mode))
+    }
+
+    /// Returns whether the entry has the right ACLs now. May change its mode.
+    fn apply_acls(&self, inode: Inode<'_>) -> bool {
+        let Some(acls) = &self.acls else {
+            return true;
+        };
+        let present = inode.xattr_names().unwrap_or_default();
+        let results = AclKind::ALL.map(|kind| match acls.complete(kind, self.mode) {
+            Some(acl) => inode.set_xattr(kind.xattr(), &acl.to_xattr()),
+            None if present.contains(kind.xattr()) => inode.remove_xattr(kind.xattr()),
+            None => Ok(()),
+        });
+        results.iter().all(io::Result::is_ok)
     }
 
     /// Returns whether the entry has the right extended attributes now. May change its mode.
@@ -113,13 +145,18 @@ impl Attributes {
         } else {
             String::new()
         };
-        let is_other = |name: &&str| !self.xattrs.0.contains_key(*name) && *name != SELINUX_LABEL;
+        let is_other = |name: &&str| {
+            !self.xattrs.0.contains_key(*name)
+                && *name != SELINUX_LABEL
+                && AclKind::of_xattr(name).is_none()
+        };
         let others: Vec<_> = present.split_terminator('\0').filter(is_other).collect();
         if others.is_empty() && self.xattrs.0.is_empty() {
             return Ok(true);
         }
         // An existing entry may be read-only.
-        inode.set_mode(Mode::from(u32::from(self.mode & !SET_ID_BITS)) | Mode::WUSR)?;
+        let mode = self.plain_mode(self.mode) & !SET_ID_BITS;
+        inode.set_mode(Mode::from(u32::from(mode)) | Mode::WUSR)?;
         let mut is_complete = true;
         for name in others {
             // The system may give a file attributes that cannot be removed.
@@ -243,6 +280,7 @@ impl Attributes {
             mtime: Timestamp::new(-86_400, 5).expect("less than a second"),
             owner: None,
             xattrs: Xattrs::default(),
+            acls: None,
             removes_other_xattrs: false,
             left_out: NotKept::default(),
         }

@@ -75,7 +75,7 @@ pub(crate) trait Interceptor: Any + Send + Sync {
     ) -> Intercepted<'a, Resolved>;
 
     /// May accept an operation without committing it yet.
-    fn queue<'a>(&'a self, op: &'a Op) -> Intercepted<'a, OpOutput>;
+    fn queue<'a>(&'a self, op: &'a Op, role: RequestedRole) -> Intercepted<'a, OpOutput>;
 
     /// Precedes any other read, and returns the holder that it must name.
     fn before_read<'a>(

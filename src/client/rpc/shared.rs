@@ -83,7 +83,10 @@ impl Rpc {
         let at_path = |error| path.iter().fold(error, Error::at);
         if let Some(interceptor) = &self.interceptor
             && self.lock_tokens().is_empty()
-            && let Some(output) = interceptor.queue(&op).await.map_err(at_path)?
+            && let Some(output) = interceptor
+                .queue(&op, self.context().role)
+                .await
+                .map_err(at_path)?
         {
             return Ok(output);
         }

@@ -1,5 +1,6 @@
 //! Pure: derives the attributes of an entry from the reply to a mount's change, which saves a stat.
 
+use dfs_access::Acls;
 use dfs_core::types::{self, AccessTime, Attrs, BlobId, ETag, Extensions, FileId, FileInfo, Uid};
 use dfs_proto::{AttrChanges, PosixAttrs};
 
@@ -56,6 +57,12 @@ pub(crate) fn new_attrs(id: FileId, reported: &PosixAttrs) -> Attrs {
 
 /// Updates attributes after `changes` were applied.
 pub(crate) fn set_attrs(attrs: &mut Attrs, reported: &PosixAttrs, changes: &AttrChanges) {
+    // The shard has accepted the change for the entry's real kind.
+    if let Some(change) = &changes.acls
+        && let Ok((acls, _)) = change.apply(types::Kind::Dir, Acls::of(attrs), attrs.mode)
+    {
+        acls.store_in(attrs);
+    }
     attrs.uid = reported.uid;
     attrs.gid = reported.gid;
     attrs.mode = reported.mode;

@@ -73,8 +73,10 @@ pub(super) struct State {
     pub(super) size: u64,
     pub(super) mtime: Timestamp,
     pub(super) mode: u16,
+    /// The mode of a copy without its ACL.
+    pub(super) plain_mode: u16,
     pub(super) owner: (Uid, Gid),
-    /// Empty unless they are compared.
+    /// With the ACLs. They are compared, and complete, only with `archive`.
     pub(super) xattrs: Xattrs,
     /// The hash of its content is known without a download.
     pub(super) has_hash: bool,
@@ -170,11 +172,20 @@ impl Rules {
             .0
             .iter()
             .filter(|(name, _)| self.may_set(name));
+        let is_same = |one: u16, other: u16| (one ^ other) & mode_bits == 0;
+        let has_same_rest = if self.archive {
+            is_same(source.mode, target.mode)
+                && xattrs.all(|(name, value)| target.xattrs.0.get(name) == Some(value))
+                && self.stale_xattrs(source, target).is_empty()
+        } else {
+            // The target may have the ACL from an earlier copy.
+            is_same(source.plain_mode, target.mode)
+                || is_same(source.plain_mode, target.plain_mode)
+                    && is_same(source.mode, target.mode)
+        };
         self.has_same_time(source, target)
-            && (source.mode ^ target.mode) & mode_bits == 0
             && (!keeps_owner || source.owner == target.owner)
-            && xattrs.all(|(name, value)| target.xattrs.0.get(name) == Some(value))
-            && self.stale_xattrs(source, target).is_empty()
+            && has_same_rest
     }
 
     /// Returns the extended attributes that the target must lose.
@@ -236,6 +247,7 @@ mod tests {
             size: 5,
             mtime: Timestamp::new(-10, 0)?,
             mode: 0o644,
+            plain_mode: 0,
             owner: (Uid(1), Gid(1)),
             xattrs: Xattrs::default(),
             has_hash: true,
@@ -260,6 +272,7 @@ mod tests {
                 xattr => drop(state.xattrs.0.insert(xattr.into(), "value".into())),
             }
         }
+        state.plain_mode = state.mode;
         state.kind = state.special.as_ref().map_or(state.kind, Special::kind);
         Some(state)
     }

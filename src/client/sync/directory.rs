@@ -45,7 +45,7 @@ impl Run<'_> {
         {
             self.tally.progress.warn(&format!("{path}: {warning}"));
         }
-        if let Some(mode) = source.filter(|_| is_new).map(|source| source.mode) {
+        if let Some(mode) = source.filter(|_| is_new).map(|source| source.plain_mode) {
             if target.is_some() && !self.remove(scope, slice::from_ref(&item)).await? {
                 return Ok(Vec::new());
             }

@@ -4,7 +4,8 @@ use crate::client::Client;
 use crate::local::{Entry, LocalStat};
 use crate::sync::compare::State;
 use crate::sync::options::Direction;
-use crate::upload::attrs::local_xattrs;
+use crate::upload::attrs::{local_plain_mode, local_xattrs};
+use dfs_access::Acls;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{Content, DfsPath, Kind, Precondition, ReadLevel, Timestamp, Xattrs};
 use dfs_proto::EntryInfo;
@@ -91,6 +92,9 @@ impl Item {
     pub(super) fn inspect(&mut self) -> Result<()> {
         let found = self.entry.as_mut().map(Entry::inspect).transpose()?;
         self.local = found.flatten().map(local_state);
+        if let (Some(local), Some(entry)) = (&mut self.local, &self.entry) {
+            local.plain_mode = local_plain_mode(&entry.path(), local.mode);
+        }
         Ok(())
     }
 
@@ -125,7 +129,8 @@ impl Item {
         if self.is_incomplete(archive)
             && let Some(remote) = &mut self.remote
         {
-            remote.xattrs = client.fs().xattrs(&path, level).await?;
+            let others = client.fs().xattrs(&path, level).await?;
+            remote.xattrs.0.extend(others.0);
         }
         Ok(())
     }
@@ -142,6 +147,7 @@ fn local_state(found: LocalStat) -> State {
         special: found.special,
         mtime: found.mtime,
         mode: found.mode,
+        plain_mode: found.mode,
         owner: found.owner,
         xattrs: Xattrs::default(),
         has_hash: true,
@@ -159,14 +165,18 @@ fn remote_state(info: &EntryInfo) -> Option<State> {
         },
         _ => (None, 0, false),
     };
+    let acls = Acls::of(attrs);
+    let mut xattrs = Xattrs::default();
+    acls.add_to(&mut xattrs, attrs.mode);
     Some(State {
         kind: info.kind(),
         special,
         size,
         mtime: attrs.mtime,
         mode: attrs.mode,
+        plain_mode: acls.plain_mode(attrs.mode),
         owner: (attrs.uid, attrs.gid),
-        xattrs: Xattrs::default(),
+        xattrs,
         has_hash,
         has_other_names: false,
     })

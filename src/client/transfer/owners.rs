@@ -1,5 +1,6 @@
 //! Pure: translates owners from the accounts of one cluster to those of another.
 
+use dfs_access::{AclTag, Acls};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{Gid, Uid};
 use dfs_proto::Accounts;
@@ -32,6 +33,23 @@ impl OwnerMap {
             self.users.find(uid).unwrap_or(uid),
             self.groups.find(gid).unwrap_or(gid),
         )
+    }
+
+    /// Like [`translate`](Self::translate), for the users and groups that ACLs name.
+    pub(crate) fn translate_acls(&self, acls: &Acls) -> Acls {
+        acls.map_ids(
+            |uid| self.users.find(uid).unwrap_or(uid),
+            |gid| self.groups.find(gid).unwrap_or(gid),
+        )
+    }
+
+    /// Like [`check`](Self::check), for the users and groups that ACLs name.
+    pub(crate) fn check_acls(&self, acls: &Acls) -> Result<()> {
+        acls.entries().try_for_each(|entry| match entry.tag {
+            AclTag::User(uid) => self.check(uid, Gid(0)),
+            AclTag::Group(gid) => self.check(Uid(0), gid),
+            _ => Ok(()),
+        })
     }
 
     /// Fails if an id has no match, and its number would give an entry to another account. The

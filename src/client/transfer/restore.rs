@@ -3,6 +3,7 @@
 
 use crate::transfer::small_files::in_batches;
 use bytes::Bytes;
+use dfs_access::Acls;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{
@@ -58,6 +59,8 @@ pub struct RestoreEntry {
     pub atime: Option<Timestamp>,
     /// The extended attributes.
     pub xattrs: Xattrs,
+    /// With the ids of the source.
+    pub acls: Acls,
     /// What the entry is and holds.
     pub content: RestoreContent,
 }
@@ -156,7 +159,7 @@ impl RestoreEntry {
         if let Some(checksum) = self.file().and_then(|file| file.s3_checksum) {
             extensions.set(&checksum);
         }
-        Attrs {
+        let mut attrs = Attrs {
             id: FileId(0),
             uid: self.owner.0,
             gid: self.owner.1,
@@ -166,7 +169,9 @@ impl RestoreEntry {
             mtime: self.mtime,
             xattrs: None,
             extensions,
-        }
+        };
+        self.acls.clone().store_in(&mut attrs);
+        attrs
     }
 }
 
@@ -382,6 +387,7 @@ mod tests {
                     mtime: Timestamp::default(),
                     atime: None,
                     xattrs: Xattrs::default(),
+                    acls: Acls::default(),
                     content: RestoreContent::File(file.clone()),
                 })
             });

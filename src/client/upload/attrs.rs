@@ -6,12 +6,16 @@ use crate::local::LocalStat;
 use crate::transfer::local::LocalFile;
 use crate::transfer::report::NotKept;
 use crate::upload::options::PutOptions;
+use dfs_access::{Acl, AclKind, Acls};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::XATTRS_BYTES_MAX;
 use dfs_core::types::{Attrs, Gid, Kind, S3Checksum, SET_ID_BITS, Uid, Xattrs};
 use dfs_proto::{AttrChanges, ModeChange, XattrChange};
 use rustix::io::Errno;
 use std::path::Path;
+
+/// More than the longest ACL that a cluster accepts takes as an extended attribute.
+const ACL_BYTES_MAX: usize = 1_024;
 
 /// The attributes of a copy, and what its source had beyond them.
 #[derive(Clone, Debug, Default)]
@@ -70,16 +74,19 @@ impl Fidelity {
     /// # Errors
     /// With `archive`, if its extended attributes cannot be read or are too large.
     pub(crate) fn of_local(&self, path: &Path, stat: &LocalStat) -> Result<CopiedAttrs> {
-        let mut copied = self.of_metadata(stat);
         let local = LocalXattrs {
             path,
             is_link: stat.kind == Kind::Symlink,
         };
-        if self.archive {
-            self.add_xattrs(&mut copied, local.read()?)
-        } else {
-            copied.not_kept.xattrs = u64::from(local.exist());
+        if !self.archive {
+            return Ok(self.without_xattrs(path, stat));
         }
+        let mut xattrs = local.read()?;
+        let acls =
+            Acls::take_from(&mut xattrs).map_err(|why| Reason::from(why).at(path.display()))?;
+        let mut copied = self.of_metadata(stat, stat.mode);
+        copied.changes.set_acls(acls);
+        self.add_xattrs(&mut copied, xattrs);
         Ok(copied)
     }
 
@@ -99,9 +106,20 @@ impl Fidelity {
         }
     }
 
-    /// Like [`of_local`](Self::of_local), without the extended attributes.
-    pub(crate) fn of_metadata(&self, stat: &LocalStat) -> CopiedAttrs {
-        let mut copied = self.of_owner_and_mode(stat.owner, stat.mode, stat.kind == Kind::File);
+    /// Like [`of_local`](Self::of_local), without the extended attributes and ACLs.
+    pub(crate) fn without_xattrs(&self, path: &Path, stat: &LocalStat) -> CopiedAttrs {
+        let is_link = stat.kind == Kind::Symlink;
+        let local = LocalXattrs { path, is_link };
+        if !local.exist() {
+            return self.of_metadata(stat, stat.mode);
+        }
+        let mut copied = self.of_metadata(stat, local.plain_mode(stat.mode));
+        copied.not_kept.xattrs = 1;
+        copied
+    }
+
+    fn of_metadata(&self, stat: &LocalStat, mode: u16) -> CopiedAttrs {
+        let mut copied = self.of_owner_and_mode(stat.owner, mode, stat.kind == Kind::File);
         copied.changes.mtime = Some(stat.mtime);
         if !self.archive && stat.owner == self.local_user {
             // A download gives the file back to the same local user.
@@ -111,13 +129,18 @@ impl Fidelity {
     }
 
     /// Returns the attributes for the copy of an entry of the cluster. It always keeps the extended
-    /// attributes, but the modification time and the S3 ETag only with `archive`.
+    /// attributes and ACLs, but the modification time and the S3 ETag only with `archive`. Without that,
+    /// the copy of an entry without ACLs inherits those of its new directory.
     pub(crate) fn of_remote(&self, attrs: &Attrs, kind: Kind, xattrs: Xattrs) -> CopiedAttrs {
         let owner = (attrs.uid, attrs.gid);
         let mut copied = self.of_owner_and_mode(owner, attrs.mode, kind == Kind::File);
         copied.changes.mtime = self.archive.then_some(attrs.mtime);
         if self.archive {
             copied.s3_checksum = attrs.extensions.get();
+        }
+        let acls = Acls::of(attrs);
+        if self.archive || !acls.is_empty() {
+            copied.changes.set_acls(acls);
         }
         self.add_xattrs(&mut copied, xattrs);
         copied
@@ -161,6 +184,12 @@ pub(crate) fn local_xattrs(path: &Path) -> Result<Xattrs> {
     LocalXattrs { path, is_link }.read()
 }
 
+/// Returns [`Acls::plain_mode`] of a local entry with this mode, without following a link.
+pub(crate) fn local_plain_mode(path: &Path, mode: u16) -> u16 {
+    let is_link = true;
+    LocalXattrs { path, is_link }.plain_mode(mode)
+}
+
 /// The extended attributes of a local entry.
 struct LocalXattrs<'a> {
     path: &'a Path,
@@ -190,6 +219,25 @@ impl LocalXattrs<'_> {
         } else {
             rustix::fs::getxattr(self.path, name, value)
         }
+    }
+
+    /// An ACL that cannot be read leaves only the owner's rights.
+    fn plain_mode(&self, mode: u16) -> u16 {
+        let mut value = [0; ACL_BYTES_MAX];
+        let acl = match self.get(AclKind::Access.xattr(), &mut value) {
+            Err(Errno::NODATA | Errno::NOTSUP) => return mode,
+            read => read
+                .ok()
+                .and_then(|len| Acl::from_xattr(&value[..len]).ok()),
+        };
+        acl.map_or(mode & !0o077, |acl| {
+            let access = acl.to_stored();
+            Acls {
+                access,
+                default: None,
+            }
+            .plain_mode(mode)
+        })
     }
 
     fn read(&self) -> Result<Xattrs> {

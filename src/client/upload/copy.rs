@@ -13,6 +13,7 @@ use crate::upload::write::replay::Attempt;
 use crate::upload::write::target::WriteTarget;
 use crate::upload::write::writer::Writer;
 use crate::version::OpenVersion;
+use dfs_access::Acls;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::CONCAT_SOURCES_MAX;
 use dfs_core::types::{Content, DfsPath, FileVersion, Precondition, ReadLevel, VersionHistory};
@@ -226,9 +227,18 @@ impl Writer<'_> {
             .stat(&old.path, None, ReadLevel::Linearizable)
             .await?
             .attrs;
-        last.mode &= old.file.attrs.mode;
+        let old_acls = Acls::of(&old.file.attrs);
+        if old_acls == Acls::of(&last) {
+            last.mode &= old.file.attrs.mode;
+        } else {
+            // No ACL says what both permit, so the file comes back without one.
+            last.mode =
+                Acls::of(&last).plain_mode(last.mode) & old_acls.plain_mode(old.file.attrs.mode);
+            Acls::default().store_in(&mut last);
+        }
         let xattrs = without_public_grant(old.xattrs.clone());
         let mut attrs = self.fidelity.of_remote(&last, old.file.kind(), xattrs);
+        attrs.changes.set_acls(Acls::of(&last));
         if self.client.rpc.with_hello(|hello| hello.admin) {
             attrs.changes.uid = Some(last.uid);
             attrs.changes.gid = Some(last.gid);

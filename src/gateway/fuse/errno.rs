@@ -1,8 +1,8 @@
 //! Turns the cluster's errors into error numbers, and logs the details that a number loses.
 
 use dfs_client::limits::NAME_BYTES_MAX;
-use dfs_client::names;
 use dfs_client::types::Name;
+use dfs_client::{AclReason, names};
 use dfs_client::{Code, Error, Reason, VersioningReason};
 use fuser::Errno;
 use parking_lot::Mutex;
@@ -76,6 +76,7 @@ fn needs_log(error: &Error, errno: Errno) -> bool {
                     | Reason::DirRemoved
                     | Reason::ReservedName
                     | Reason::HasSnapshots
+                    | Reason::Acl(_)
                     | Reason::Versioning(_)
                     | Reason::NoSuchSnapshot
                     | Reason::PathTooLong
@@ -111,7 +112,7 @@ fn of_reason(reason: Reason) -> Option<Errno> {
         R::Versioning(why) if why.is_retained() => Errno::EPERM,
         R::FileTooLarge => Errno::EFBIG,
         R::QuotaExceeded(_) => Errno::EDQUOT,
-        R::XattrsTooLarge { .. } => Errno::E2BIG,
+        R::XattrsTooLarge { .. } | R::Acl(AclReason::TooLong) => Errno::E2BIG,
         R::NoSuchXattr => Errno::ENODATA,
         R::OnlyAdminGivesAway
         | R::OnlyAdminCreatesDevices

@@ -16,7 +16,7 @@ pub struct MountOptions {
     pub strict: bool,
     /// Small changes return once they are queued, and are durable only after an fsync.
     pub write_behind: bool,
-    /// All local users may use the mount, and the kernel checks each against modes and owners.
+    /// All local users may use the mount, and the kernel checks each against modes and ACLs.
     pub allow_other: bool,
     /// `link` and `rename` fail where a hard link would become a copy.
     pub strict_links: bool,

@@ -10,12 +10,13 @@ use crate::schema::keys;
 use crate::schema::records::{Header, decode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Access, AccessKind, Principal};
-use crate::state::permission::SEARCH;
+use crate::state::permission;
 use crate::state::resolve;
+use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::delegation_log::Contention;
-use crate::state::write_batch::{ResolvedDir, WriteBatch};
+use dfs_access::{Action, Role, Subject, Target, decide};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, Inode};
 use dfs_proto::delegation::DelegationMode;
 use dfs_store::KeyspaceRead;
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,24 +108,46 @@ pub(crate) fn has_writer_below(
     read_rows(view, &key, Depth::Entry, &mut Vec::new())
 }
 
-/// Returns whether a user may search all ancestors of a directory.
-pub(super) fn may_search_above(user: &Principal, dir: &ResolvedDir) -> bool {
-    let mut above = dir
-        .ancestors
-        .restricted
-        .iter()
-        .filter(|(depth, _)| *depth < dir.depth);
-    above.all(|(_, ancestor)| user.may(ancestor, SEARCH))
-}
-
 /// Returns whether a user can reach a delegated directory. No queued change can alter that.
 pub(super) fn can_reach(
     batch: &mut WriteBatch<'_>,
     user: &Principal,
     row: &Delegation,
 ) -> Result<bool> {
-    Ok(user.admin
-        || resolve::live_dir(batch, row.dir)?.is_none_or(|dir| may_search_above(user, &dir)))
+    // An S3 ACL may open an object behind a closed directory.
+    if user.role != Role::User {
+        return Ok(true);
+    }
+    // A key's prefix may be below the directory.
+    let user = &Principal::from(user.user.clone());
+    Ok(may(batch, user, Action::Lookup, &row.path, row.dir)?.unwrap_or(true))
+}
+
+/// Decides an action on the directory `dir`, which is at `path`. `None`: it is gone, or under a policy.
+pub(super) fn may(
+    batch: &mut WriteBatch<'_>,
+    user: &Principal,
+    action: Action,
+    path: &DfsPath,
+    dir: Inode,
+) -> Result<Option<bool>> {
+    if resolve::live_dir(batch, dir)?.is_none() {
+        return Ok(None);
+    }
+    let record = batch.dir(dir)?;
+    let own = record.inherited();
+    let parent = record.parent;
+    let ancestors = if dir == batch.header().root {
+        permission::ancestors_of_root(batch.parent_link()?.as_ref())
+    } else if let Some(parent) = resolve::live_dir(batch, parent)? {
+        parent.ancestors.clone()
+    } else {
+        return Ok(None);
+    };
+    let subject = Subject::Dir(&own.permissions, &own.settings);
+    let target = Target::new(path.as_str(), &ancestors, subject);
+    // No policy is evaluated, so there is no work to charge.
+    Ok((!target.is_under_policy()).then(|| decide(user, action, &target).is_allowed()))
 }
 
 /// The delegations that block one request, with the causes of their recalls.

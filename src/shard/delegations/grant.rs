@@ -1,6 +1,6 @@
 //! Pure: applies `TxnStep::Delegation`, which grants, renews, recalls and ends delegations.
 
-use crate::delegations::conflicts::{Search, ensure_free, may_search_above};
+use crate::delegations::conflicts::{Search, ensure_free, may};
 use crate::delegations::{table, writable};
 use crate::schema::delegations::{
     DELEGATED_PATH_BYTES_MAX, Delegation, DelegationEvent, Depth, ROWS,
@@ -9,10 +9,11 @@ use crate::schema::leases::Lease;
 use crate::schema::records::{Entry, decode};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::schema::steps::{DelegationStep, Principal, TxnOutput};
+use crate::schema::versioning::VersionStats;
 use crate::state::intents::{ensure_attached, ensure_no_intent_below};
-use crate::state::permission::{READ, SEARCH};
 use crate::state::write_batch::{ResolvedDir, WriteBatch};
 use crate::state::{leases, resolve};
+use dfs_access::Action;
 use dfs_core::codec;
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{ChunkHash, DfsPath, Inode, ShardTime, Timestamp, Uid};
@@ -144,12 +145,19 @@ fn acquire(
         return Ok(DelegationResponse::Declined(Declined::Subtree));
     }
     let dir = match resolve_dir(batch, path) {
-        Ok(dir) if may_read(user, &dir) => dir,
+        Ok(dir) => dir,
         Err(OpError::Rejected(why)) if why.reason != Reason::WrongShard => return Ok(DECLINED),
         other => return other.map(|_| DECLINED),
     };
+    match may(batch, user, Action::List, path, dir.inode)? {
+        Some(true) => {}
+        Some(false) => return Ok(DECLINED),
+        None => return Ok(DelegationResponse::Declined(Declined::Subtree)),
+    }
+    let record = batch.dir(dir.inode)?;
+    let below = record.version_stats();
     // The shards below may still grant delegations.
-    if batch.dir(dir.inode)?.stats.junctions > 0 {
+    if record.stats.junctions > 0 || below.buckets > 0 {
         return Ok(DECLINED);
     }
     let mut search = Search::new(batch.header(), DelegationMode::Read);
@@ -160,7 +168,7 @@ fn acquire(
             ..earlier.clone()
         };
         let validator = renew(batch, user, &mut earlier.clone())?;
-        return Ok(validator.map_or(DECLINED, |it| granted(batch, user, row, it)));
+        return Ok(validator.map_or(DECLINED, |it| granted(batch, user, row, it, below)));
     }
     if let Some(declined) = objection(batch, user, &row, &dir, &others)? {
         return Ok(DelegationResponse::Declined(declined));
@@ -176,7 +184,7 @@ fn acquire(
     row.lease.fence = leases::next_fence(batch);
     table::insert(batch, &row)?;
     let validator = validator(batch, user, &dir)?;
-    Ok(granted(batch, user, row, validator))
+    Ok(granted(batch, user, row, validator, below))
 }
 
 fn take_file_ids(batch: &mut WriteBatch<'_>) -> StepResult<Range<u64>> {
@@ -256,6 +264,7 @@ fn granted(
     user: &Principal,
     row: Delegation,
     validator: TreeValidator,
+    below: VersionStats,
 ) -> DelegationResponse {
     DelegationResponse::Granted(Box::new(DelegationGrant {
         token: DelegationToken {
@@ -271,6 +280,7 @@ fn granted(
         uid: user.uid,
         gid: user.gid,
         is_admin: user.admin,
+        has_admin_dirs: below.admin_dirs > 0,
     }))
 }
 
@@ -288,11 +298,14 @@ fn renew(
     if !row.is_in_force(now) || !may_continue || row.rights != rights_of(user) {
         return Ok(None);
     }
-    let Some(dir) = resolve::live_dir(batch, row.dir)?.filter(|dir| may_read(user, dir)) else {
+    let may_list = may(batch, user, Action::List, &row.path, row.dir)? == Some(true);
+    let Some(dir) = resolve::live_dir(batch, row.dir)?.filter(|_| may_list) else {
         return Ok(None);
     };
-    // Other clients may have used up a quota.
-    if is_write && !writable::is_still_eligible(batch, user, row)? {
+    // The holder may have moved a bucket here, and other clients may have used up a quota.
+    if batch.dir(row.dir)?.version_stats().buckets > 0
+        || is_write && !writable::is_still_eligible(batch, user, row)?
+    {
         batch
             .delegation_log
             .recalls
@@ -317,12 +330,8 @@ fn revoke_recalled(batch: &mut WriteBatch<'_>) -> Result<()> {
     Ok(())
 }
 
-fn may_read(user: &Principal, dir: &ResolvedDir) -> bool {
-    may_search_above(user, dir) && user.may(&dir.ancestors.parent, READ | SEARCH)
-}
-
 fn rights_of(user: &Principal) -> u64 {
-    codec::with_encoded(user, xxhash_rust::xxh3::xxh3_64)
+    codec::with_encoded(&(&user.user, &user.scope), xxhash_rust::xxh3::xxh3_64)
 }
 
 /// Every change row at or below a directory raises its newest revision, except for its own rename,
@@ -340,6 +349,7 @@ fn validator(
         identity,
         record.newest.revision,
         dir.policy,
+        dir.ancestors.ceilings,
         &user.user,
     );
     let hash = codec::with_encoded(&state, ChunkHash::of).0;

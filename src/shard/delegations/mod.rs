@@ -5,6 +5,7 @@
 //!    or an ancestor. That subtree has no child shard and no prepared change.
 //! 2. A request that a delegation blocks is rolled back and not cached, but its recalls are stored.
 //! 3. A read delegation ends when it expires, and a write delegation only with its row.
+//! 4. No delegation covers any part of a bucket with a policy, whose verdicts can change with the time.
 //!
 //! - `table`: the rows and their counters; backoffs and penalties.
 //! - `conflicts`: finds the delegations that an access conflicts with.

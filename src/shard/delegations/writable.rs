@@ -33,13 +33,16 @@ pub(super) fn objection(
     user: &Principal,
     dir: &ResolvedDir,
 ) -> Result<Option<Declined>> {
-    if dir.versioned.is_some() || is_near_quota(batch, user, dir)? {
+    if dir.versioned.is_some()
+        || !dir.ancestors.buckets.is_empty()
+        || is_near_quota(batch, user, dir)?
+    {
         return Ok(Some(Declined::Subtree));
     }
     let record = batch.dir(dir.inode)?;
     let stats = record.stats;
     let own_sum = RecursiveStats::owner_hash(user.uid).wrapping_mul(stats.dirs);
-    let owns_all = user.admin || user.owns(&record.attrs) && stats.owner_sum == own_sum;
+    let owns_all = user.admin || record.attrs.uid == user.uid && stats.owner_sum == own_sum;
     let has_implicit = record.origin == DirOrigin::Implicit || stats.implicit_dirs > 0;
     Ok((!owns_all || has_implicit || stats.leases > 0).then_some(Declined::Directory))
 }

@@ -150,6 +150,7 @@ pub(crate) fn create(
     let changes = limited.as_ref().unwrap_or(changes);
     attrs::authorize_owner(batch, caller, location, &record.attrs, changes)?;
     attrs::apply(batch, caller, &mut record.attrs, Kind::Dir, changes)?;
+    attrs::inherit_acls(batch, location, &mut record.attrs, Kind::Dir, changes)?;
     if is_shared {
         record.attrs.mode |= SET_GID;
     }

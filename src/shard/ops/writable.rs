@@ -9,7 +9,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, permission, tags};
 use crate::versioning::tree;
 use dfs_access::policy::{Fact, Values};
-use dfs_access::{Action, Details, Role, Rule, Subject};
+use dfs_access::{Acls, Action, Details, Role, Rule, Subject};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     Attrs, ChargedTo, FileInfo, Kind, OverwriteRule, Precondition, SET_ID_BITS, Uid,
@@ -194,9 +194,16 @@ impl Grant {
     /// writable for the caller after the grant has ended.
     pub fn limit(location: &EntryLocation, changes: &AttrChanges) -> AttrChanges {
         let mut mode = changes.mode;
-        mode.set &= !(SET_ID_BITS | 0o022 & !location.parent_permissions().mode);
+        mode.set &= !SET_ID_BITS;
+        // It does not get the requested ACL, whose mask must not become the rights of its group.
+        if let Some(change) = &changes.acls
+            && let Ok((acls, _)) = change.apply(Kind::Dir, Acls::default(), mode.set)
+        {
+            mode.set = acls.plain_mode(mode.set);
+        }
         AttrChanges {
             mode,
+            umask: changes.umask | 0o022 & !location.parent_permissions().plain_mode(),
             ..of_content(changes)
         }
     }

@@ -18,7 +18,7 @@ use crate::versioning::chain::VersionChain;
 use crate::versioning::supersede::NewVersion;
 use crate::versioning::{markers, object_lock, supersede, tree};
 use body::{has_checksum, object_fields, only_appends, validate_special};
-use dfs_access::{Action, STICKY, Subject};
+use dfs_access::{Acls, Action, STICKY, Subject};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{
     Attrs, ChargedTo, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation,
@@ -443,6 +443,9 @@ impl Writer<'_> {
         let is_edit =
             self.keeps_generation && self.current().is_some_and(|it| it.kind() == Kind::File);
         attrs::apply_to_version(batch, self.caller, &mut attrs, self.kind, &changes, is_edit)?;
+        if self.takes_over() || self.current().map(FileInfo::kind) != Some(self.kind) {
+            attrs::inherit_acls(batch, &self.location, &mut attrs, self.kind, &changes)?;
+        }
         if self.grant.is_some() {
             writable::charge_caller(self.caller, &mut attrs);
         }
@@ -471,7 +474,7 @@ impl Writer<'_> {
     /// Returns the attributes of the new version before the write's own changes.
     fn base_attrs(&self, id: FileId) -> Attrs {
         let kind = self.kind;
-        let parent = self.location.parent_permissions().mode;
+        let parent = self.location.parent_permissions().plain_mode();
         let default_mode = match kind {
             Kind::Symlink => 0o777,
             // A user who may remove an object may write its next version.
@@ -496,6 +499,7 @@ impl Writer<'_> {
         attrs.mode = if current.kind() == kind {
             attrs.mode & !SET_ID_BITS
         } else {
+            Acls::default().store_in(&mut attrs);
             default_mode
         };
         attrs

@@ -8,7 +8,7 @@ use crate::schema::records::{
 use crate::schema::reject::corrupt_record;
 use crate::schema::versioning::VersionStats;
 use bytes::Bytes;
-use dfs_access::{AccessAcl, Permissions};
+use dfs_access::{Acls, Permissions};
 use dfs_core::error::Result;
 use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{
@@ -273,10 +273,11 @@ impl DirRecord {
         self.attrs.uid = uid;
         self.attrs.gid = gid;
         self.attrs.mode = mode;
-        match acl {
-            Some(acl) => self.attrs.extensions.set(&AccessAcl(acl)),
-            None => drop(self.attrs.extensions.take::<AccessAcl>()),
-        }
+        let acls = Acls {
+            access: acl,
+            default: inherited.default_acl,
+        };
+        acls.store_in(&mut self.attrs);
         self.settings = inherited.settings;
     }
 }

@@ -1,7 +1,7 @@
 //! Pure: the record types that a shard stores. They are encoded with postcard after the codec's
 //! version byte. Golden bytes of each type are in `testdata/golden/`.
 
-use dfs_access::{DirSettings, Permissions};
+use dfs_access::{Acl, DefaultAcl, DirSettings, Permissions};
 use dfs_core::error::Result;
 use dfs_core::types::{
     Attrs, BlobId, ClusterIncarnation, DirOrigin, DirVersion, ETag, Extension, Extensions, Extent,
@@ -74,6 +74,8 @@ pub struct IdRange {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inherited {
     pub permissions: Permissions,
+    /// The name ranges of a directory create its entries.
+    pub default_acl: Option<Acl>,
     pub settings: DirSettings,
 }
 
@@ -222,6 +224,7 @@ impl DirRecord {
     pub fn inherited(&self) -> Inherited {
         Inherited {
             permissions: Permissions::from(&self.attrs),
+            default_acl: self.attrs.extensions.get().map(|DefaultAcl(acl)| acl),
             settings: self.settings.clone(),
         }
     }

@@ -1,39 +1,42 @@
 //! Pure: the encoding of a list of paths to shards. Hundreds of them may lead through one bucket, so
-//! its documents are encoded only once. The list could otherwise exceed a frame.
+//! equal documents and ACLs are encoded only once. The list could otherwise exceed a frame.
 
-use crate::schema::records::PathStep;
-use dfs_access::Documents;
+use crate::schema::records::{Inherited, PathStep};
+use dfs_core::codec;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 /// An item of such a list.
 pub(super) trait HasSteps: Clone {
     fn steps_mut(&mut self) -> impl Iterator<Item = &mut PathStep>;
 }
 
-/// A list whose steps have no documents.
+/// A list whose steps have no documents and no ACLs.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Shared<T> {
     items: Vec<T>,
     /// With the positions of the steps that have them, among those of all items.
-    documents: Vec<(Arc<Documents>, Vec<usize>)>,
+    dirs: Vec<(Inherited, Vec<usize>)>,
 }
 
-/// Takes the documents out of a copy of a list.
+/// Takes the directories with documents or ACLs out of a copy of a list.
 pub(super) fn share<T: HasSteps>(items: &[T]) -> Shared<T> {
     let mut items = items.to_vec();
-    let mut documents: Vec<(_, Vec<_>)> = Vec::new();
+    let mut dirs = BTreeMap::new();
     for (at, step) in items.iter_mut().flat_map(|it| it.steps_mut()).enumerate() {
-        let Some(own) = step.within.settings.documents.take() else {
-            continue;
-        };
-        match documents.iter_mut().find(|(known, _)| *known == own) {
-            Some((_, positions)) => positions.push(at),
-            None => documents.push((own, vec![at])),
+        let dir = &mut step.within;
+        if dir.settings.documents.is_some()
+            || dir.permissions.acl.is_some()
+            || dir.default_acl.is_some()
+        {
+            let dir = std::mem::take(dir);
+            let (_, positions) = dirs.entry(codec::encode(&dir)).or_insert((dir, Vec::new()));
+            positions.push(at);
         }
     }
-    Shared { items, documents }
+    let dirs = dirs.into_values().collect();
+    Shared { items, dirs }
 }
 
 pub(super) fn serialize<T: HasSteps + Serialize, S: Serializer>(
@@ -48,12 +51,12 @@ pub(super) fn deserialize<'de, T: HasSteps + Deserialize<'de>, D: Deserializer<'
 ) -> Result<Vec<T>, D::Error> {
     let mut shared = Shared::<T>::deserialize(deserializer)?;
     let mut steps = Vec::from_iter(shared.items.iter_mut().flat_map(|it| it.steps_mut()));
-    for (documents, positions) in shared.documents {
+    for (dir, positions) in shared.dirs {
         for at in positions {
             let step = steps
                 .get_mut(at)
                 .ok_or_else(|| D::Error::custom("no such step"))?;
-            step.within.settings.documents = Some(Arc::clone(&documents));
+            step.within = dir.clone();
         }
     }
     Ok(shared.items)

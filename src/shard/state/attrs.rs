@@ -9,8 +9,8 @@ use crate::state::resolve::EntryLocation;
 use crate::state::tags;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::work_limits::bytes_as_extents;
-use dfs_access::{Action, Details, Role, SET_GID, Subject, TAGS_XATTR};
-use dfs_core::error::{Invalid, Reason};
+use dfs_access::{AclChange, AclKind, Acls, Action, Details, Role, SET_GID, Subject, TAGS_XATTR};
+use dfs_core::error::{AclReason, Invalid, Reason};
 use dfs_core::types::{
     AccessTime, Attrs, ChargedTo, Extensions, FileId, Kind, MODE_BITS, SET_ID_BITS, Xattrs,
 };
@@ -115,7 +115,7 @@ pub(crate) fn authorize(
 
 /// Returns whether changes need `Action::SetPermissions` on an existing entry.
 pub(crate) fn sets_permissions(changes: &AttrChanges) -> bool {
-    sets_mode(changes) || sets_owner(changes)
+    sets_mode(changes) || sets_owner(changes) || changes.acls.is_some()
 }
 
 /// Returns whether an administrator sets another owner, and no kernel has checked that. [`apply`]
@@ -180,8 +180,9 @@ pub(crate) fn apply(
     if sets_owner(changes) && kind != Kind::Dir {
         attrs.mode &= !SET_ID_BITS;
     }
+    let edits_acl = change_acls(attrs, kind, changes)?;
     let mut mode = changes.mode.apply(attrs.mode);
-    if sets_mode(changes) {
+    if sets_mode(changes) || edits_acl {
         // As in chmod(2), a user who is not in the group drops this bit without an error.
         mode &= !(forbidden_bits(caller.user, attrs) & SET_GID);
     }
@@ -224,6 +225,31 @@ pub(crate) fn apply(
         attrs.ctime = caller.wall;
     }
     Ok(is_changed)
+}
+
+/// Applies the changes of ACLs. Returns whether they set the permission bits too.
+fn change_acls(attrs: &mut Attrs, kind: Kind, changes: &AttrChanges) -> Result<bool, Reason> {
+    let Some(changes) = &changes.acls else {
+        return Ok(false);
+    };
+    let (acls, mode) = changes.apply(kind, Acls::of(attrs), attrs.mode)?;
+    acls.store_in(attrs);
+    attrs.mode = mode;
+    Ok(matches!(changes.access, AclChange::Edit(_)))
+}
+
+/// Applies the default ACL of its directory, or else the umask, to a new entry that has got these changes.
+pub(crate) fn inherit_acls(
+    batch: &mut WriteBatch<'_>,
+    location: &EntryLocation,
+    attrs: &mut Attrs,
+    kind: Kind,
+    changes: &AttrChanges,
+) -> StepResult<()> {
+    let parent = Acls::of(&batch.dir(location.parent)?.attrs);
+    changes.inherit_acls(attrs, kind, &parent);
+    attrs.mode = changes.mode_of_new(kind, attrs.mode, &parent);
+    Ok(())
 }
 
 /// Like [`apply`], for a new version of a file. That first loses the capabilities of its
@@ -303,7 +329,7 @@ fn changed_visible_xattrs(old: &Xattrs, change: &XattrChange) -> StepResult<Xatt
     Ok(new)
 }
 
-/// Keeps the extended attributes that only the owner may change: ACLs, as in xattr(7), and the S3
+/// Keeps the extended attributes that only the owner may change: `system.*`, as in xattr(7), and the S3
 /// settings of a bucket. Rejects a change that names one. Replacing all attributes leaves these as
 /// they are, like the mode.
 fn keep_owner_xattrs(
@@ -345,6 +371,10 @@ fn changed_xattrs(old: &Xattrs, change: &XattrChange) -> StepResult<Xattrs> {
 fn validate_xattrs(user: &Principal, old: &Xattrs, new: &Xattrs) -> StepResult<()> {
     if !new.0.keys().all(|name| Xattrs::is_valid_name(name)) {
         return reject(Reason::Invalid(Invalid::XattrName));
+    }
+    // It would look like an ACL, but bind no one.
+    if new.0.keys().any(|name| AclKind::of_xattr(name).is_some()) {
+        return reject(AclReason::AsXattr);
     }
     if !new.is_within_limit() {
         let bytes = new.bytes() as u64;

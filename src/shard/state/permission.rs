@@ -1,7 +1,7 @@
 //! Pure: puts the questions of reads and changes to [`dfs_access::decide`], with what the shard's
 //! records say.
 
-use crate::schema::records::{Entry, Inherited, ParentLink};
+use crate::schema::records::{Entry, ParentLink};
 use crate::schema::reject::StepResult;
 use crate::state::caller::Caller;
 use crate::state::content::blobs;
@@ -13,8 +13,6 @@ use dfs_access::{
 };
 use dfs_core::error::Result;
 use dfs_store::KeyspaceRead;
-
-pub use dfs_access::{Permissions, READ, SEARCH, SET_GID, STICKY, WRITE};
 
 /// Steps of a policy's evaluation that take as long as one unit of the work budget.
 pub(crate) const STEPS_PER_UNIT: u64 = 8;
@@ -140,10 +138,4 @@ pub(crate) fn ancestors_of_root(link: Option<&ParentLink>) -> Ancestors {
         ancestors.enter(step.within.permissions.clone(), &step.within.settings);
     }
     ancestors
-}
-
-impl From<&Inherited> for Permissions {
-    fn from(dir: &Inherited) -> Permissions {
-        dir.permissions.clone()
-    }
 }

@@ -97,10 +97,8 @@ pub(crate) fn has_own_permissions(batch: &mut WriteBatch<'_>, inode: Inode) -> R
     let record = batch.dir(inode)?.clone();
     let (parent, default_acl) = if inode == batch.header().root {
         let step = batch.parent_link()?.and_then(|mut link| link.dirs.pop());
-        (
-            step.map(|it| it.within.permissions).unwrap_or_default(),
-            None,
-        )
+        let parent = step.map(|it| it.within).unwrap_or_default();
+        (parent.permissions, parent.default_acl.map(DefaultAcl))
     } else {
         let attrs = &batch.dir(record.parent)?.attrs;
         (

@@ -1,5 +1,6 @@
 //! Tests the permission checks of changes within one shard. Ann and Bob share the group 50.
 
+pub(super) mod acls;
 mod policies;
 mod shared_dirs;
 

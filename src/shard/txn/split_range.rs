@@ -282,6 +282,7 @@ fn root_of_range(parent: &DirRecord, dir: Inode, totals: DirDelta) -> DirRecord 
     record.attrs.ctime = Timestamp::default();
     record.attrs.xattrs = None;
     record.attrs.extensions = Extensions::default();
+    record.set_inherited(parent.inherited());
     record.edit_subtree_fields(|it| it.trash_due = parent.subtree_fields().trash_due);
     record.checksum = attrs_hash(dir, &mut record);
     totals.add_to(&mut record);

@@ -12,7 +12,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, versions};
 use crate::versioning::chain::{ChainRow, VersionChain};
 use crate::versioning::{markers, object_lock, rights};
-use dfs_access::Superseded;
+use dfs_access::{Acls, Superseded};
 use dfs_core::error::{Result, VersioningReason};
 use dfs_core::limits::HISTORY_VERSIONS_MAX;
 use dfs_core::types::{
@@ -207,6 +207,7 @@ pub(crate) fn add_marker(
             if let Some(charged) = latest.attrs.extensions.get::<ChargedTo>() {
                 attrs.extensions.set(&charged);
             }
+            Acls::of(&latest.attrs).store_in(&mut attrs);
             (
                 *inode,
                 versions::number_after(latest.version, latest),

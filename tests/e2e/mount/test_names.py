@@ -129,12 +129,12 @@ def test_extended_attributes(a, b):
     assert os.listxattr(path) == ["user.y"]
 
 
-def test_cp_sets_the_mode_because_there_are_no_acls(a, b, tmp_path):
+def test_cp_sets_the_mode_through_an_acl_that_is_not_stored(a, b, tmp_path):
     (tmp_path / "f").touch()
     (tmp_path / "f").chmod(0o666)
     run("cp", "-p", tmp_path / "f", a / "f")
     assert stat.S_IMODE(os.stat(b / "f").st_mode) == 0o666
-    assert errno_of(os.getxattr, a / "f", "system.posix_acl_access") == "EOPNOTSUPP"
+    assert errno_of(os.getxattr, a / "f", "system.posix_acl_access") == "ENODATA"
 
 
 def test_df_shows_the_capacity_of_the_cluster(a):

@@ -7,6 +7,7 @@ use crate::transfer::owners::OwnerMap;
 use crate::upload::attrs::{CopiedAttrs, Fidelity};
 use crate::upload::options::PutOptions;
 use crate::upload::tree::read_only::OWNER_RIGHTS;
+use dfs_access::{AclChanges, Acls};
 use dfs_core::error::Result;
 use dfs_core::types::{Attrs, Gid, Kind, SET_ID_BITS, Uid, Xattrs};
 use dfs_proto::call::{admin, client as call};
@@ -69,19 +70,22 @@ impl AttrMapper {
         }
     }
 
-    /// Fails if a copy of `source` would belong to an unrelated account.
+    /// Fails if a copy of `source` would belong to an unrelated account, or name one in an ACL.
     pub(crate) fn check_owner(&self, source: &EntryInfo) -> Result<()> {
         let attrs = attrs_of(source);
         if self.is_admin {
             self.owners.check(attrs.uid, attrs.gid)?;
         }
-        Ok(())
+        self.owners.check_acls(&Acls::of(attrs))
     }
 
     /// Returns the attributes for a copy of `source`, which has these extended attributes.
     pub(crate) fn wanted(&self, source: &EntryInfo, xattrs: Xattrs) -> CopiedAttrs {
         let mut attrs = attrs_of(source).clone();
         (attrs.uid, attrs.gid) = self.owners.translate(attrs.uid, attrs.gid);
+        self.owners
+            .translate_acls(&Acls::of(&attrs))
+            .store_in(&mut attrs);
         let mut fidelity = self.fidelity;
         if self.own_groups.contains(&attrs.gid) {
             fidelity = fidelity.with_group(attrs.gid);
@@ -100,13 +104,15 @@ impl AttrMapper {
             .0
             .retain(|name, _| self.is_admin || !Xattrs::is_privileged(name));
         let xattrs = XattrChange::Replace(xattrs);
+        let acls = AclChanges::from(Acls::of(attrs));
         let mut changes = AttrChanges {
             mode: wanted.mode,
             uid: wanted.uid.filter(|uid| *uid != attrs.uid),
             gid: wanted.gid.filter(|gid| *gid != attrs.gid),
             mtime: wanted.mtime.filter(|mtime| *mtime != attrs.mtime),
-            atime: None,
+            acls: wanted.acls.clone().filter(|wanted| **wanted != acls),
             xattrs: wanted.xattrs.clone().filter(|wanted| **wanted != xattrs),
+            ..AttrChanges::default()
         };
         if wanted.uid.is_none() {
             // Set-id bits are copied only with the owner, so the entry keeps its own.
@@ -117,6 +123,7 @@ impl AttrMapper {
         let needs_mode = changes.mode.apply(attrs.mode) != attrs.mode
             || changes.uid.is_some()
             || changes.gid.is_some()
+            || changes.acls.is_some()
             || changes.xattrs.is_some() && self.controls(attrs);
         if !needs_mode {
             changes.mode = ModeChange::default();

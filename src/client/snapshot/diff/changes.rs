@@ -4,6 +4,7 @@ use crate::client::Snapshots;
 use crate::snapshot::diff::compare::attrs_of;
 use crate::snapshot::diff::tree::RemoteTree;
 use crate::snapshot::diff::walk::{DiffStep, DiffWalk, EntryDiff};
+use dfs_access::Acls;
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, Name};
@@ -137,7 +138,7 @@ fn listed_change(entry: &EntryDiff) -> Option<ChangeKind> {
     };
     let access = |info| {
         let attrs = attrs_of(info);
-        (attrs.uid, attrs.gid, attrs.mode)
+        (attrs.uid, attrs.gid, attrs.mode, Acls::of(attrs))
     };
     (differs || access(old) != access(new)).then_some(ChangeKind::Attrs)
 }

@@ -11,6 +11,7 @@ use crate::transfer::report::NotKept;
 use crate::transfer::restore::{
     RestoreContent, RestoreEntry, RestoreOptions, RestoreTree, differs_error, run_jobs,
 };
+use dfs_access::Acls;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, Gid, Kind, ReadLevel, SET_ID_BITS, Uid};
@@ -146,6 +147,7 @@ impl<'a> DryRun<'a> {
             let placed = RestoreEntry {
                 path,
                 owner: owners.translate(entry.owner.0, entry.owner.1),
+                acls: owners.translate_acls(&entry.acls),
                 ..entry.clone()
             };
             let planned = match stat {
@@ -190,12 +192,13 @@ impl<'a> DryRun<'a> {
             EntryInfo::File(file) if archive || self.options.overwrite => &file.attrs,
             _ => return false,
         };
-        changes_access(
-            entry,
-            attrs.mode,
-            (attrs.uid, attrs.gid),
-            archive && is_admin,
-        )
+        Acls::of(attrs) != entry.acls && (archive || !entry.acls.is_empty())
+            || changes_access(
+                entry,
+                attrs.mode,
+                (attrs.uid, attrs.gid),
+                archive && is_admin,
+            )
     }
 
     fn record(&self, entry: &RestoreEntry, planned: Planned) -> Result<()> {

@@ -23,6 +23,7 @@ use crate::upload::tree::writer::{NewDir, TreeWriter};
 use crate::upload::write::commit::PendingWrite;
 use crate::upload::write::target::{Placement, WriteTarget};
 use crate::upload::write::writer::Writer;
+use dfs_access::Acls;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{
@@ -154,6 +155,10 @@ impl TreeRestore<'_> {
         {
             return Err(error.at(rejected.insert(path)));
         }
+        if let Err(error) = self.owners.check_acls(&entry.acls) {
+            return Err(error.at(rejected.insert(path)));
+        }
+        entry.acls = self.owners.translate_acls(&entry.acls);
         entry.owner = self.owners.translate(uid, gid);
         entry.path = path;
         Ok(Some(entry))
@@ -382,6 +387,7 @@ fn may_differ_in_attrs(file: &FileInfo, entry: &RestoreEntry) -> bool {
     let attrs = &file.attrs;
     attrs.mode != entry.mode
         || (attrs.uid, attrs.gid) != entry.owner
+        || Acls::of(attrs) != entry.acls
         || attrs.xattrs.is_some()
         || !entry.xattrs.0.is_empty()
 }

@@ -193,7 +193,7 @@ impl<'a> TreePut<'a> {
                     .of_local(&dir.local, &dir.stat)
                     .unwrap_or_else(|error| {
                         errors.push(error);
-                        fidelity.of_metadata(&dir.stat)
+                        fidelity.without_xattrs(&dir.local, &dir.stat)
                     }),
                 path: dir.remote,
             };

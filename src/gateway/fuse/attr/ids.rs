@@ -1,31 +1,29 @@
-//! Maps user and group ids between the cluster and this host, and evaluates permission bits.
+//! Maps user and group ids between the cluster and this host, and evaluates modes and ACLs.
 
 use super::stat::{Stat, timestamp};
 use crate::kernel::{Caller, SetAttr};
+use dfs_client::access::{Acl, Permissions, SET_GID, STICKY, User};
 use dfs_client::types::{Gid, Kind, MODE_BITS, Timestamp, Uid};
-use dfs_client::{AttrChanges, ModeChange};
+use dfs_client::{AttrChanges, ModeChange, RequestedRole};
 use fuser::{FileAttr, TimeOrNow};
 use parking_lot::RwLock;
-
-const SET_GID: u16 = 0o2000;
-const STICKY: u16 = 0o1000;
 
 /// What an administrator can change about the mount's identity while it is mounted.
 #[derive(Clone, Debug, Default)]
 pub struct Rights {
     pub admin: bool,
-    /// Its primary and supplementary groups.
+    /// Its primary group, then the supplementary ones.
     pub groups: Vec<Gid>,
 }
 
 /// The mount's identity, and the local user who runs the mount. Their ids are swapped in both
 /// directions, so the mapping is its own inverse. All other ids stay as they are.
 pub struct Ids {
-    /// The kernel checks each caller against modes and owners (`--allow-other`).
+    /// The kernel checks each caller against modes and ACLs (`--allow-other`).
     pub kernel_checks: bool,
     own: (Uid, Gid),
     local: (u32, u32),
-    rights: RwLock<Rights>,
+    user: RwLock<User>,
 }
 
 impl Ids {
@@ -42,23 +40,52 @@ impl Ids {
             kernel_checks,
             own,
             local,
-            rights: RwLock::new(rights),
+            user: RwLock::new(User {
+                uid: own.0,
+                gid: own.1,
+                groups: rights.groups,
+                admin: rights.admin,
+            }),
         }
     }
 
     /// Replaces the identity's rights.
     pub fn set_rights(&self, rights: Rights) {
-        *self.rights.write() = rights;
+        let mut user = self.user.write();
+        user.admin = rights.admin;
+        user.gid = rights.groups.first().copied().unwrap_or(self.own.1);
+        user.groups = rights.groups;
     }
 
     /// Returns whether the identity is an administrator's.
     pub fn is_admin(&self) -> bool {
-        self.rights.read().admin
+        self.user.read().admin
     }
 
     /// Returns the attributes for the kernel. `ino` is the file id.
     pub fn file_attr(&self, stat: &Stat) -> FileAttr {
         stat.file_attr(self.swap_uid(stat.uid.0), self.swap_gid(stat.gid.0))
+    }
+
+    /// Translates the ids in an ACL, in either direction.
+    pub fn swap_acl(&self, acl: &Acl) -> Acl {
+        acl.map_ids(
+            |uid| Uid(self.swap_uid(uid.0)),
+            |gid| Gid(self.swap_gid(gid.0)),
+        )
+    }
+
+    /// Returns the role in which the mount acts for a caller. Only an administrator's shared mount may name
+    /// its callers, and root is that administrator.
+    pub fn role_of(&self, caller: &Caller) -> RequestedRole {
+        if self.kernel_checks && caller.uid != 0 && self.is_admin() {
+            RequestedRole::SharedMount {
+                uid: Uid(self.swap_uid(caller.uid)),
+                gid: Gid(self.swap_gid(caller.gid)),
+            }
+        } else {
+            RequestedRole::User
+        }
     }
 
     /// Returns the attributes of an entry that `caller` creates in `parent`. It belongs to the caller
@@ -71,6 +98,7 @@ impl Ids {
     ) -> AttrChanges {
         let mut attrs = AttrChanges {
             mode: mode_change(mode),
+            umask: caller.umask,
             ..AttrChanges::default()
         };
         if self.kernel_checks && self.is_admin() {
@@ -93,7 +121,7 @@ impl Ids {
             gid: set.gid.map(|gid| Gid(self.swap_gid(gid))),
             mtime: set.mtime.map(time),
             atime: set.atime.map(time),
-            xattrs: None,
+            ..AttrChanges::default()
         }
     }
 
@@ -104,25 +132,24 @@ impl Ids {
 
     /// Returns whether the identity may give a file to this group.
     pub fn may_choose(&self, group: Gid) -> bool {
-        self.is_admin() || self.rights.read().groups.contains(&group)
+        self.is_admin() || self.user.read().is_member(group)
     }
 
-    /// Returns whether the identity has all rights in `mask`: `R_OK`, `W_OK` and `X_OK`.
+    /// Returns whether the mode and the ACL give the identity all rights in `mask`: `R_OK`, `W_OK` and `X_OK`.
     pub fn may(&self, stat: &Stat, mask: i32) -> bool {
         let wanted = (mask & 0o7) as u16;
-        let rights = self.rights.read();
-        if rights.admin {
+        let user = self.user.read();
+        if user.admin {
             // Like root, an administrator executes only what some user may execute.
             return mask & libc::X_OK == 0 || stat.kind == Kind::Dir || stat.mode & 0o111 != 0;
         }
-        let shift = if stat.uid == self.own.0 {
-            6
-        } else if rights.groups.contains(&stat.gid) {
-            3
-        } else {
-            0
+        let permissions = Permissions {
+            uid: stat.uid,
+            gid: stat.gid,
+            mode: stat.mode,
+            acl: stat.acls.access.clone(),
         };
-        (stat.mode >> shift) & wanted == wanted
+        permissions.admit(&user, wanted)
     }
 
     /// Returns whether the kernel's permission to remove a name of `dir` holds only for the entry

@@ -1,6 +1,7 @@
 //! The attributes of a file or directory, and their conversion to and from the kernel's types.
 
 use bytes::Bytes;
+use dfs_client::access::{Acls, PublicObject, UnderPolicy};
 use dfs_client::types::{
     AccessTime, Attrs, BlobId, Content, Device, FileId, FileInfo, Generation, Gid, Kind,
     SET_ID_BITS, Special, Timestamp, Uid,
@@ -24,6 +25,9 @@ pub struct Stat {
     pub mode: u16,
     pub uid: Uid,
     pub gid: Gid,
+    pub acls: Acls,
+    /// A bucket policy or an S3 ACL may overrule the mode and the ACL.
+    pub is_under_policy: bool,
     /// In bytes.
     pub size: u64,
     /// How many of them are known to be in holes.
@@ -57,6 +61,8 @@ impl Stat {
             mode: 0,
             uid: Uid(0),
             gid: Gid(0),
+            acls: Acls::default(),
+            is_under_policy: false,
             size: 0,
             hole_bytes: 0,
             atime: Timestamp::default(),
@@ -109,6 +115,9 @@ impl Stat {
             mode: attrs.mode,
             uid: attrs.uid,
             gid: attrs.gid,
+            acls: Acls::of(attrs),
+            is_under_policy: attrs.extensions.contains::<UnderPolicy>()
+                || attrs.extensions.contains::<PublicObject>(),
             atime: atime.map_or(attrs.created, |time| time.0),
             mtime: attrs.mtime,
             ctime: attrs.ctime,
@@ -162,12 +171,22 @@ impl Stat {
         if self.kind != Kind::Dir && (changes.uid.is_some() || changes.gid.is_some()) {
             self.mode &= !SET_ID_BITS;
         }
+        self.apply_acls(changes);
         self.mode = changes.mode.apply(self.mode);
         self.uid = changes.uid.unwrap_or(self.uid);
         self.gid = changes.gid.unwrap_or(self.gid);
         self.atime = changes.atime.unwrap_or(self.atime);
         self.mtime = changes.mtime.unwrap_or(self.mtime);
         self.ctime = now;
+    }
+
+    /// Applies only the changes of ACLs, which the cluster's reply does not show.
+    pub fn apply_acls(&mut self, changes: &AttrChanges) {
+        if let Some(change) = &changes.acls
+            && let Ok((acls, _)) = change.apply(self.kind, self.acls.clone(), self.mode)
+        {
+            self.acls = acls;
+        }
     }
 
     /// Returns the attributes for the kernel, with this local owner and group.

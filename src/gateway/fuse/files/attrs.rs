@@ -189,15 +189,18 @@ impl Files {
         if (stat.mode | changes.mode.set) & SET_ID != 0 {
             return Route::AfterCommit;
         }
-        let sets_mode = changes.mode.set | changes.mode.clear != 0;
+        let sets_mode = changes.mode.set | changes.mode.clear != 0 || changes.acls.is_some();
         let sets_times = changes.mtime.is_some() || changes.atime.is_some();
         let keeps_owner = changes.uid.is_none_or(|uid| uid == stat.uid)
             && changes.gid.is_none_or(|gid| gid == stat.gid);
-        let is_allowed = ids.is_admin() || (ids.is_owner(stat) && keeps_owner);
+        // A Deny of the change would also fail the content that is committed with it.
+        let is_allowed = (ids.is_admin() || ids.is_owner(stat) && keeps_owner)
+            && !self.inodes.is_under_policy(stat);
         if view.creator != Some(caller.pid) || !is_allowed {
             // Commit before granting access, so that new readers do not get the content that the
             // writes have replaced.
-            let grants_access = !keeps_owner || changes.mode.set & !stat.mode != 0;
+            let grants_access =
+                !keeps_owner || changes.acls.is_some() || changes.mode.set & !stat.mode != 0;
             return if sets_times || grants_access {
                 Route::AfterCommit
             } else {
@@ -237,6 +240,7 @@ impl Files {
         let mut content = file.content.lock().await;
         descriptor.ensure_current()?;
         caller.ensure_waiting()?;
+        content.handle.set_role(descriptor.role);
         (self.change(file, &mut content, ContentChange::Resize(size))).await?;
         self.write_through(&descriptor, &mut content).await?;
         Ok(self.known(file))

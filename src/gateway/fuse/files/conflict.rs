@@ -134,6 +134,7 @@ impl Files {
             AttrChanges {
                 uid: Some(stat.uid),
                 gid: Some(stat.gid),
+                acls: Some(Box::new(stat.acls.into())),
                 ..AttrChanges::mode(stat.mode & 0o777)
             }
         } else {

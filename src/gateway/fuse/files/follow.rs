@@ -44,19 +44,37 @@ impl Files {
     pub(super) async fn open_at(&self, path: &DfsPath) -> dfs_client::Result<FileHandle> {
         let client = &self.inodes.client;
         let options = &self.handle_options;
-        let denied = match client.files().open(path, options).await {
-            Err(error) if error.is(Reason::NoReadPermission) => error,
+        let mut opened = client.files().open(path, options).await;
+        if let Some(acting) = opened
+            .as_ref()
+            .err()
+            .and_then(|it| self.inodes.acting_after(it))
+        {
+            opened = acting.files().open(path, options).await;
+        }
+        let denied = match opened {
+            Err(error)
+                if matches!(
+                    error.reason,
+                    Some(
+                        Reason::NoReadPermission
+                            | Reason::NoSearchPermission { .. }
+                            | Reason::Access(_)
+                    )
+                ) =>
+            {
+                error
+            }
             opened => return opened,
         };
-        match Box::pin(client.fs().stat(path, ReadLevel::Linearizable)).await? {
-            EntryInfo::File(file)
-                if file.kind() == Kind::File
-                    && self.inodes.ids.may(&Stat::of_file(&file), libc::W_OK) =>
-            {
-                Ok(client.files().open_known(path, file, options))
-            }
-            _ => Err(denied),
-        }
+        let file = match Box::pin(client.fs().stat(path, ReadLevel::Linearizable)).await? {
+            EntryInfo::File(file) if file.kind() == Kind::File => file,
+            _ => return Err(denied),
+        };
+        let stat = Stat::of_file(&file);
+        let may_write = self.inodes.check(&stat, Some(path.clone()), libc::W_OK);
+        may_write.await.map_err(|_| denied)?;
+        Ok(client.files().open_known(path, file, options))
     }
 
     /// Opens the newest version of a file, wherever that is now.

@@ -114,6 +114,7 @@ impl Files {
             }
             bypasses
         };
+        content.handle.set_role(descriptor.role);
         self.change(file, &mut content, change).await?;
         if appends {
             content.appended_from.get_or_insert(size);
@@ -157,6 +158,7 @@ impl Files {
         let mut content = file.content.lock().await;
         descriptor.ensure_current()?;
         caller.ensure_waiting()?;
+        content.handle.set_role(descriptor.role);
         let size = content.handle.size();
         if mode & libc::FALLOC_FL_KEEP_SIZE == 0 && end > size {
             self.change(file, &mut content, ContentChange::Resize(end))
@@ -203,6 +205,7 @@ impl Files {
             let mut content = target.file.content.lock().await;
             target.ensure_current()?;
             caller.ensure_waiting()?;
+            content.handle.set_role(target.role);
             let copy = ContentChange::Copy(offset_out, slice);
             self.change(&target.file, &mut content, copy).await?;
             self.write_through(&target, &mut content).await?;

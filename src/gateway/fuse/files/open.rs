@@ -44,7 +44,9 @@ impl Files {
                 || (!view.can_follow() && matches!(attempt, Attempt::ById));
             let has_joined = matches!(attempt, Attempt::Found(None));
             if is_nameless || has_joined {
-                self.check_access(&view.stat, flags)?;
+                self.inodes
+                    .check(&view.stat, None, access_mask(flags))
+                    .await?;
                 return self.describe(caller, file.clone(), reserved, flags).await;
             }
         }
@@ -64,7 +66,7 @@ impl Files {
                 opened.map_err(|error| errno::report("open", &error))?
             }
         };
-        self.check_access(&newest.stat, flags)?;
+        self.check_access(&newest, flags).await?;
         // This may join an older version, which was the newest during the same system call.
         let (file, _) = self.join(&reserved, newest).await?;
         self.describe(caller, file, reserved, flags).await
@@ -84,7 +86,7 @@ impl Files {
         let known_size = open_size.or_else(|| Some(self.inodes.cached(id)?.stat.size));
         let newest = self.open_by_name(caller, inode).await?;
         let stat = newest.stat.clone();
-        self.check_access(&stat, flags)?;
+        self.check_access(&newest, flags).await?;
         // The kernel has checked the caller against attributes that may be a second old. And
         // `copy_file_range` and `sendfile` stop at its size without asking for a newer one. Only a
         // lookup replaces them before the open returns.
@@ -201,10 +203,11 @@ impl Files {
         }
         let attr = self.inodes.ids.file_attr(stat);
         let wanted = access_mask(flags) as u16;
+        let mode = stat.acls.plain_mode(stat.mode);
         let granted = match (attr.uid == caller.uid, attr.gid == caller.gid) {
-            (true, _) => attr.perm >> 6,
-            (false, true) => attr.perm >> 3,
-            (false, false) => attr.perm & (attr.perm >> 3),
+            (true, _) => mode >> 6,
+            (false, true) => mode >> 3,
+            (false, false) => mode & (mode >> 3),
         };
         granted & wanted == wanted
     }
@@ -226,14 +229,13 @@ impl Files {
         })
     }
 
-    /// Checks the identity's rights. The cluster lets an owner read and write whatever the mode, and
+    /// Checks the rights for an open. The cluster lets an owner read and write whatever the mode, and
     /// would reject another writer only at its commit.
-    fn check_access(&self, stat: &Stat, flags: OpenFlags) -> Result<()> {
-        if self.inodes.ids.may(stat, access_mask(flags)) {
-            Ok(())
-        } else {
-            Err(Errno::EACCES)
-        }
+    async fn check_access(&self, newest: &Newest, flags: OpenFlags) -> Result<()> {
+        let path = Some(newest.handle.path().clone());
+        self.inodes
+            .check(&newest.stat, path, access_mask(flags))
+            .await
     }
 
     /// Returns the open file of the reserved inode, and whether it is at this version or a later one.
@@ -281,6 +283,7 @@ impl Files {
         let mut content = file.content.lock().await;
         if truncates {
             caller.ensure_waiting()?;
+            content.handle.set_role(self.inodes.role());
             self.change(&file, &mut content, ContentChange::Replace)
                 .await?;
         }
@@ -325,6 +328,7 @@ impl Files {
             writes_through: self.inodes.options.strict && !is_alone,
             file,
             can_write,
+            role: self.inodes.role(),
             is_uncached,
             is_direct: is_uncached || flags.0 & libc::O_DIRECT != 0,
             opener: caller.pid,
@@ -351,7 +355,7 @@ impl Files {
         let parent = self.inodes.id_to_change(parent)?;
         let name = errno::name(name)?;
         let attrs = self.inodes.for_new(caller, parent, Some(mode)).await;
-        let attrs = attrs.map_err(|error| errno::report("create", &error))?;
+        let (attrs, acls) = attrs.map_err(|error| errno::report("create", &error))?;
         let create = |path: DfsPath| {
             let mut handle = self
                 .inodes
@@ -359,6 +363,7 @@ impl Files {
                 .files()
                 .create(&path, &self.handle_options);
             handle.set_parent(parent);
+            handle.set_role(self.inodes.role());
             handle.set_attrs(attrs.clone());
             async move { handle.commit().await.map(|_| handle) }
         };
@@ -366,7 +371,8 @@ impl Files {
             caller.ensure_waiting()?;
             let asked = self.clock();
             let error = match self.inodes.in_dir(parent, &name, create).await {
-                Ok(handle) => {
+                Ok(mut handle) => {
+                    handle.inherit_acls(&acls);
                     let stat = self
                         .stat_of(&handle)
                         .map_err(|e| errno::report("create", &e))?;
@@ -411,7 +417,7 @@ impl Files {
             Err(error) if error.code == Code::Conflict => return Err(Errno::ESTALE),
             Err(error) => return Err(errno::report("open", &error)),
         };
-        self.check_access(&newest.stat, flags)?;
+        self.check_access(&newest, flags).await?;
         // The kernel checks no permission on a file that it takes for newly created.
         if self.is_surely_allowed(caller, &newest.stat, flags) {
             Ok(Some(newest))

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dfs_client::types::{ETag, FileId, Name};
-use dfs_client::{AttrChanges, ChunkCache, DirtyBuffers, Error, FileHandle, HandleOptions};
+use dfs_client::{
+    AttrChanges, ChunkCache, DirtyBuffers, Error, FileHandle, HandleOptions, RequestedRole,
+};
 use fuser::Errno;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -65,6 +67,8 @@ pub(super) struct Use {
 pub(super) struct Descriptor {
     pub file: Arc<OpenFile>,
     pub can_write: bool,
+    /// That of its opener. A commit is made in the role of the descriptor that has written last.
+    pub role: RequestedRole,
     /// Whether the mount has made it bypass the page cache, which no `fcntl` can undo.
     pub is_uncached: bool,
     /// Whether it bypasses the page cache, for that reason or because of `O_DIRECT`.

@@ -38,6 +38,8 @@ const WANTED: InitFlags = InitFlags::FUSE_DO_READDIRPLUS
     // the owner may send.
     .union(InitFlags::FUSE_HANDLE_KILLPRIV)
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
+    // The umask does not apply in a directory with a default ACL.
+    .union(InitFlags::FUSE_DONT_MASK)
     .union(InitFlags::FUSE_CACHE_SYMLINKS)
     .union(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
 
@@ -77,6 +79,10 @@ impl fuser::Filesystem for Filesystem {
         let wanted = REQUIRED | (WANTED & config.capabilities());
         let unsupported = |what: &str| io::Error::other(format!("the kernel's FUSE lacks {what}"));
         config.add_capabilities(wanted).map_err(|_| unsupported("locks or atomic truncation"))?;
+        // This turns on the kernel's checks, which would overrule an Allow on a user's own mount.
+        if self.0.handlers().namespace.kernel_checks() {
+            config.add_capabilities(InitFlags::FUSE_POSIX_ACL).map_err(|_| unsupported("ACLs"))?;
+        }
         config.set_max_write(WRITE_BYTES_MAX).map_err(|_| unsupported("large writes"))?;
         config.set_max_background(BACKGROUND_REQUESTS_MAX).map_err(|_| unsupported("read-ahead"))?;
         Ok(())
@@ -146,22 +152,23 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn mknod(
-        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, rdev: u32,
+        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32,
         _: Owner, reply: ReplyEntry,
     ) {
         let name = name.to_owned();
         self.0.serve("mknod", req, OnStop, reply, |fs, c| async move {
+            let c = c.with_umask(umask);
             fs.namespace.mknod(&c, parent.0, &name, file_type(mode)?, mode & PERMISSIONS, rdev).await
         });
     }
 
     fn mkdir(
-        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, _: Owner,
+        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: Owner,
         reply: ReplyEntry,
     ) {
         let name = name.to_owned();
         self.0.serve("mkdir", req, OnStop, reply, |fs, c| async move {
-            fs.namespace.mkdir(&c, parent.0, &name, mode & PERMISSIONS).await
+            fs.namespace.mkdir(&c.with_umask(umask), parent.0, &name, mode & PERMISSIONS).await
         });
     }
 
@@ -253,27 +260,27 @@ impl fuser::Filesystem for Filesystem {
     ) {
         let name = name.to_owned();
         let value = value.to_vec();
-        self.0.serve("setxattr", req, OnStop, reply, |fs, _| async move {
-            fs.namespace.setxattr(inode.0, &name, &value, flags).await
+        self.0.serve("setxattr", req, OnStop, reply, |fs, c| async move {
+            fs.namespace.setxattr(&c, inode.0, &name, &value, flags).await
         });
     }
 
     fn removexattr(&self, req: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.to_owned();
-        self.0.serve("removexattr", req, OnStop, reply, |fs, _| async move {
-            fs.namespace.removexattr(inode.0, &name).await
+        self.0.serve("removexattr", req, OnStop, reply, |fs, c| async move {
+            fs.namespace.removexattr(&c, inode.0, &name).await
         });
     }
 
     fn create(
-        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, flags: i32,
+        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32,
         _kill_suid_gid: bool, _: Owner, reply: ReplyCreate,
     ) {
         let name = name.to_owned();
         let mode = mode & PERMISSIONS;
         let flags = OpenFlags(flags);
         self.0.serve("create", req, OnStop, reply, |fs, c| async move {
-            fs.files.create(&c, parent.0, &name, mode, flags).await
+            fs.files.create(&c.with_umask(umask), parent.0, &name, mode, flags).await
         });
     }
 

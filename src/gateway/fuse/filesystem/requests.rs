@@ -100,7 +100,8 @@ impl Requests {
         };
         let id = request.request_id();
         let span = tracing::error_span!("request", id = id.0).entered();
-        let mut handler = Box::pin(handler(self.handlers.clone(), caller.clone()));
+        let handler = handler(self.handlers.clone(), caller.clone());
+        let mut handler = Box::pin(caller.clone().scope(handler));
         // No wake-up is lost: the task polls again, with its own waker.
         let mut context = Context::from_waker(Waker::noop());
         if let Poll::Ready(result) = handler.as_mut().poll(&mut context) {

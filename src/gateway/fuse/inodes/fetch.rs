@@ -8,6 +8,7 @@ use crate::attr::{Ids, Rights, Stat};
 use crate::errno;
 use crate::kernel::{Caller, Notifier};
 use crate::options::MountOptions;
+use dfs_client::access::Acls;
 use dfs_client::limits::PAGE_ENTRIES_MAX;
 use dfs_client::types::{DfsPath, FileId, Kind, Name, ReadLevel, SnapshotId};
 use dfs_client::{AttrChanges, Client, EntryInfo, Env, admin, snapshot_of};
@@ -121,20 +122,20 @@ impl Inodes {
         self.stat_of(info, path)
     }
 
-    /// Returns the attributes of an entry that `caller` creates in `dir`. Fails like
+    /// Returns the attributes of an entry that `caller` creates in `dir`, and the ACLs of `dir`. Fails like
     /// [`stat`](Self::stat).
     pub async fn for_new(
         &self,
         caller: &Caller,
         dir: FileId,
         mode: Option<u32>,
-    ) -> Result<AttrChanges> {
-        let parent = if self.ids.kernel_checks {
-            Some(self.stat(dir).await?.stat)
-        } else {
-            None
+    ) -> Result<(AttrChanges, Acls)> {
+        // The lookup of the free name, in the same system call, has read the directory too.
+        let parent = match self.cached(dir).filter(|_| !self.ids.kernel_checks) {
+            Some(known) => known.stat,
+            None => self.stat(dir).await?.stat,
         };
-        Ok(self.ids.for_new(caller, parent.as_ref(), mode))
+        Ok((self.ids.for_new(caller, Some(&parent), mode), parent.acls))
     }
 
     /// Returns the error number for an OPEN of a file that has failed at its path. It is `ESTALE` if
@@ -326,7 +327,13 @@ impl Inodes {
     ) -> Result<dfs_client::Page> {
         let fs = self.client.fs();
         let page = if attrs {
-            Box::pin(fs.list_cached(path, after, limit as u32)).await?
+            match Box::pin(fs.list_cached(path, after, limit as u32)).await {
+                Err(error) => {
+                    let client = self.acting_after(&error).ok_or(error)?;
+                    Box::pin(client.fs().list_cached(path, after, limit as u32)).await?
+                }
+                Ok(page) => page,
+            }
         } else {
             let options = ListOptions {
                 attrs,

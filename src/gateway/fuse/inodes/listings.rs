@@ -65,7 +65,11 @@ impl Page {
     fn bytes(&self) -> usize {
         let each = self.entries.iter().map(|entry| {
             let target = entry.stat.target.as_ref().map_or(0, |target| target.len());
-            size_of::<Listed>() + NAME_OVERHEAD_BYTES + entry.name.as_str().len() + target
+            size_of::<Listed>()
+                + NAME_OVERHEAD_BYTES
+                + entry.name.as_str().len()
+                + target
+                + entry.stat.acls.entries().map(size_of_val).sum::<usize>()
         });
         LISTING_OVERHEAD_BYTES + each.sum::<usize>()
     }

@@ -5,6 +5,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `fetch` | reads from the cluster, unless a cache has the answer |
+//! | `access` | the user for whom the mount acts, and that user's rights |
 //! | `paths` | runs a request at a file's path, and finds the file again if it has moved |
 //! | `links` | records the changes of files with several names |
 //! | `state` | [`Inodes`]; replies for the kernel; records the mount's own changes |
@@ -13,6 +14,7 @@
 //! | `cache`, `listings` | attributes and listings, with the times at which they were true |
 //! | `recent` | a map that keeps its latest insertions |
 
+mod access;
 mod cache;
 mod fetch;
 mod links;

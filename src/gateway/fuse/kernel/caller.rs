@@ -6,6 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use fuser::Errno;
 use tokio_util::sync::CancellationToken;
 
+tokio::task_local! {
+    static CURRENT: Caller;
+}
+
 /// The thread that made a request. Clones share its interrupt.
 #[derive(Clone, Debug)]
 pub struct Caller {
@@ -15,6 +19,8 @@ pub struct Caller {
     pub gid: u32,
     /// The id of the thread. 0: the kernel itself, or a thread outside the mount's pid namespace.
     pub pid: u32,
+    /// Known only in a request that creates an entry.
+    pub umask: u16,
     interrupt: CancellationToken,
     is_abandoned: Arc<AtomicBool>,
 }
@@ -25,9 +31,26 @@ impl Caller {
             uid,
             gid,
             pid,
+            umask: 0,
             interrupt: CancellationToken::new(),
             is_abandoned: Arc::default(),
         }
+    }
+
+    /// Returns the same caller with the umask that its request names.
+    pub fn with_umask(self, umask: u32) -> Caller {
+        let umask = umask as u16;
+        Caller { umask, ..self }
+    }
+
+    /// Runs the handler of this caller's request.
+    pub fn scope<F: Future>(self, handler: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, handler)
+    }
+
+    /// Reads from the caller whose handler is running; `None` in the mount's background work.
+    pub fn with_current<T>(read: impl FnOnce(&Caller) -> T) -> Option<T> {
+        CURRENT.try_with(read).ok()
     }
 
     /// Records that the thread has received a signal.

@@ -124,8 +124,12 @@ impl Namespace {
         let dir = self.inodes.id_to_change(parent)?;
         let name = errno::name(name)?;
         let attrs = self.inodes.for_new(caller, dir, mode).await;
-        let attrs = attrs.map_err(|error| errno::report(call, &error))?;
+        let (attrs, acls) = attrs.map_err(|error| errno::report(call, &error))?;
         let created = self.send(dir, &name, attrs, new).await;
+        let created = created.map(|stat| Stat {
+            acls: acls.for_child(stat.kind),
+            ..stat
+        });
         self.finish(call, dir, &name, created, true)
     }
 
@@ -140,7 +144,7 @@ impl Namespace {
             dir: Some(dir),
             ..PosixOptions::default()
         };
-        let client = &self.inodes.client;
+        let client = &self.inodes.acting();
         let request = |path| {
             client
                 .fs()

@@ -84,7 +84,7 @@ impl Namespace {
             let op = op();
             async move {
                 match op {
-                    Ok(op) => inodes.client.fs().change_shared(op).await.map(Ok),
+                    Ok(op) => inodes.acting().fs().change_shared(op).await.map(Ok),
                     Err(error) => Ok(Err(error)),
                 }
             }
@@ -116,15 +116,20 @@ impl Namespace {
 
     async fn link_by_copy(&self, stat: Stat, dir: FileId, name: &Name) -> Result<Entry> {
         let ids = &self.inodes.ids;
-        let is_permitted = ids.is_owner(&stat) || ids.may(&stat, libc::R_OK | libc::W_OK);
+        let is_permitted = ids.is_owner(&stat)
+            || self
+                .inodes
+                .check(&stat, None, libc::R_OK | libc::W_OK)
+                .await
+                .is_ok();
         if !is_permitted || !self.may_copy(stat.id).await {
             return Err(Errno::EPERM);
         }
         // The last writer may have left changes meanwhile.
         self.files.commit(stat.id).await?;
         let attrs = self.copied_attrs(&stat).await?;
-        // The reply does not name the extended attributes of the copy.
-        let is_exact = attrs.xattrs.is_none();
+        // The reply does not name the extended attributes and the ACL of the copy.
+        let is_exact = attrs.xattrs.is_none() && stat.acls.is_empty();
         let copy = match special_of(&stat) {
             Some(special) => self.send(dir, name, attrs, New::Special(special)).await,
             None => Box::pin(self.copy_content(stat.id, dir, name, attrs)).await,
@@ -175,8 +180,9 @@ impl Namespace {
             uid: is_admin.then_some(stat.uid),
             gid: self.inodes.ids.may_choose(stat.gid).then_some(stat.gid),
             mtime: Some(stat.mtime),
-            atime: None,
+            acls: Some(Box::new(stat.acls.clone().into())),
             xattrs: (!xattrs.0.is_empty()).then(|| Box::new(XattrChange::Replace(xattrs))),
+            ..AttrChanges::default()
         })
     }
 
@@ -188,7 +194,7 @@ impl Namespace {
         name: &Name,
         attrs: AttrChanges,
     ) -> dfs_client::Result<Stat> {
-        let client = &self.inodes.client;
+        let client = &self.inodes.acting();
         let options = &HandleOptions {
             posix: true,
             ..HandleOptions::default()

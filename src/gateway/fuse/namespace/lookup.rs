@@ -68,11 +68,12 @@ impl Namespace {
             self.inodes.id_to_change(inode)?;
         }
         let stat = self.known("access", inode, None).await?.stat;
-        if self.inodes.ids.may(&stat, mask) {
-            Ok(())
-        } else {
-            Err(Errno::EACCES)
-        }
+        self.inodes.check(&stat, None, mask).await
+    }
+
+    /// Returns whether the kernel checks each caller against modes and ACLs.
+    pub fn kernel_checks(&self) -> bool {
+        self.inodes.ids.kernel_checks
     }
 
     /// Returns the target of a symbolic link.

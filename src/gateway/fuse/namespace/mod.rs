@@ -7,9 +7,11 @@
 //! | `link` | link |
 //! | `remove` | unlink, rmdir, rename |
 //! | `setattr`, `xattrs`, `statfs` | those of the same names |
+//! | `acls` | getxattr, setxattr and removexattr of POSIX ACLs |
 //! | `readdir` | opendir, readdir, releasedir; `offsets` maps its offsets to names |
 //! | `state` | the [`Namespace`] type, which the others extend |
 
+mod acls;
 mod create;
 mod link;
 mod lookup;

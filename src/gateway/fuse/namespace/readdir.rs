@@ -46,9 +46,7 @@ impl Namespace {
                 inodes.path_by_name(id).map(|_| known)
             };
             let known = (fetch.await).map_err(|error| errno::report("opendir", &error))?;
-            if !inodes.ids.may(&known.stat, libc::R_OK) {
-                return Err(Errno::EACCES);
-            }
+            inodes.check(&known.stat, None, libc::R_OK).await?;
         }
         let dir = OpenDir {
             opened,

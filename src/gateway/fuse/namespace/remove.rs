@@ -83,7 +83,7 @@ impl Namespace {
                     entry: entry.id,
                     ..PosixOptions::default()
                 });
-                let output = self.inodes.client.fs().change_shared(op).await?;
+                let output = self.inodes.acting().fs().change_shared(op).await?;
                 let survives = has_survivor(&output).unwrap_or(entry.is_linked);
                 if survives {
                     self.unlinked(&entry, output.etag.id);
@@ -199,7 +199,11 @@ impl Namespace {
             posix: None,
         };
         let options = rename_options(from, to, replace);
-        let output = inodes.client.fs().change_shared(op.posix(options)).await?;
+        let output = inodes
+            .acting()
+            .fs()
+            .change_shared(op.posix(options))
+            .await?;
         let survives = has_survivor(&output).unwrap_or(to.is_linked);
         let other = self.displaced_by_rename(to, replace, survives);
         inodes.renamed(
@@ -234,7 +238,7 @@ impl Namespace {
             ids: &OpIds::Automatic,
             index: 0,
         };
-        let moved = inodes.client.fs().rename_by_copy(rename).await?;
+        let moved = inodes.acting().fs().rename_by_copy(rename).await?;
         let copy = moved.copy.done.etag.id;
         if from.is_linked {
             self.unlinked(from, moved.source.id);

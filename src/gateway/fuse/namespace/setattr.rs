@@ -11,9 +11,20 @@ impl Namespace {
     /// Changes the attributes of an inode. `files` handles sizes, and what can join a file's next
     /// commit.
     pub async fn setattr(&self, caller: &Caller, inode: u64, set: SetAttr) -> Result<Attr> {
+        let changes = self.inodes.ids.changes(&set, self.inodes.now());
+        self.change_attrs(caller, inode, set, changes).await
+    }
+
+    /// Like [`setattr`](Self::setattr), with all that `set` asks for but the size in `changes`.
+    pub(super) async fn change_attrs(
+        &self,
+        caller: &Caller,
+        inode: u64,
+        set: SetAttr,
+        changes: AttrChanges,
+    ) -> Result<Attr> {
         let inodes = &self.inodes;
         let id = inodes.id_to_change(inode)?;
-        let changes = inodes.ids.changes(&set, inodes.now());
         if let Some(known) = self.files.setattr(caller, inode, &set, &changes).await {
             return Ok(inodes.attr(&known?));
         }
@@ -33,6 +44,7 @@ impl Namespace {
         let amended = inodes.amend(id, |stat| {
             let is_same_version = stat.kind == Kind::Dir || stat.version == output.etag.version.0;
             is_exact = is_same_version && stat.set(&output);
+            stat.apply_acls(&changes);
             stat.atime = if touch {
                 // The cluster may have used its own clock.
                 stat.mtime
@@ -82,7 +94,7 @@ impl Namespace {
             };
             let output = self
                 .inodes
-                .client
+                .acting()
                 .fs()
                 .change_shared(op.posix(options))
                 .await;

@@ -6,6 +6,7 @@ use crate::attr::Stat;
 use crate::errno::{self, Result};
 use crate::kernel::Caller;
 use bytes::Bytes;
+use dfs_client::access::AclKind;
 use dfs_client::types::{DfsPath, ReadLevel, Xattrs};
 use dfs_client::{AttrChanges, XattrChange};
 use fuser::Errno;
@@ -15,24 +16,48 @@ use std::sync::Arc;
 impl Namespace {
     /// Returns the value of an extended attribute.
     pub async fn getxattr(&self, inode: u64, name: &OsStr) -> Result<Vec<u8>> {
+        if let Some(kind) = name.to_str().and_then(AclKind::of_xattr) {
+            return self.get_acl(inode, kind).await;
+        }
+
         let name = supported(name.to_str().ok_or(Errno::ENODATA)?)?;
-        let xattrs = self.xattrs_of_inode("getxattr", inode).await?;
+        let stat = self.known("getxattr", inode, None).await?.stat;
+        let xattrs = self.xattrs_of("getxattr", &stat).await?;
         Ok(xattrs.0.get(name).ok_or(Errno::ENODATA)?.to_vec())
     }
 
     /// Returns the names of the extended attributes that the caller may see, each followed by NUL.
     pub async fn listxattr(&self, caller: &Caller, inode: u64) -> Result<Vec<u8>> {
-        let xattrs = self.xattrs_of_inode("listxattr", inode).await?;
+        let stat = self.known("listxattr", inode, None).await?.stat;
+        let xattrs = self.xattrs_of("listxattr", &stat).await?;
         let is_visible = |name: &&String| {
             supported(name).is_ok() && (caller.uid == 0 || !name.starts_with("trusted."))
         };
-        let names = xattrs.0.keys().filter(is_visible);
-        Ok(names.flat_map(|name| name.bytes().chain([0])).collect())
+        let acls = AclKind::ALL
+            .into_iter()
+            .filter(|kind| stat.acls.complete(*kind, stat.mode).is_some());
+        let mut names: Vec<&str> = acls.map(|kind| kind.xattr()).collect();
+        names.extend(xattrs.0.keys().filter(is_visible).map(String::as_str));
+        Ok(names
+            .iter()
+            .flat_map(|name| name.bytes().chain([0]))
+            .collect())
     }
 
     /// Sets an extended attribute. `XATTR_CREATE` and `XATTR_REPLACE` are checked just before the
     /// change, not atomically with it.
-    pub async fn setxattr(&self, inode: u64, name: &OsStr, value: &[u8], flags: i32) -> Result<()> {
+    pub async fn setxattr(
+        &self,
+        caller: &Caller,
+        inode: u64,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+    ) -> Result<()> {
+        if let Some(kind) = name.to_str().and_then(AclKind::of_xattr) {
+            return self.set_acl(caller, inode, kind, Some(value)).await;
+        }
+
         let name = supported(name.to_str().ok_or(Errno::EILSEQ)?)?.to_owned();
         if flags & (libc::XATTR_CREATE | libc::XATTR_REPLACE) != 0 {
             let known = self.inodes.fetch(self.inodes.id_to_change(inode)?).await;
@@ -51,7 +76,11 @@ impl Namespace {
     }
 
     /// Removes an extended attribute.
-    pub async fn removexattr(&self, inode: u64, name: &OsStr) -> Result<()> {
+    pub async fn removexattr(&self, caller: &Caller, inode: u64, name: &OsStr) -> Result<()> {
+        if let Some(kind) = name.to_str().and_then(AclKind::of_xattr) {
+            return self.set_acl(caller, inode, kind, None).await;
+        }
+
         let name = supported(name.to_str().ok_or(Errno::ENODATA)?)?.to_owned();
         (self.change_xattrs("removexattr", inode, XattrChange::Remove(name))).await
     }
@@ -70,11 +99,6 @@ impl Namespace {
         Ok(())
     }
 
-    async fn xattrs_of_inode(&self, call: &str, inode: u64) -> Result<Arc<Xattrs>> {
-        let stat = self.known(call, inode, None).await?.stat;
-        self.xattrs_of(call, &stat).await
-    }
-
     /// Returns the extended attributes of a file: those that `stat` names, or newer ones. A removed file
     /// has none.
     pub(super) async fn xattrs_of(&self, call: &str, stat: &Stat) -> Result<Arc<Xattrs>> {
@@ -84,13 +108,14 @@ impl Namespace {
         let inodes = &self.inodes;
         if let Some(cached) = self.xattrs.get(&blob)
             && inodes.ids.may(stat, libc::R_OK)
+            && !inodes.is_under_policy(stat)
         {
             return Ok(cached);
         }
         let request = |path: DfsPath| async move {
             let xattrs = Arc::new(
                 inodes
-                    .client
+                    .acting()
                     .fs()
                     .xattrs(&path, ReadLevel::Linearizable)
                     .await?,
@@ -112,8 +137,7 @@ impl Namespace {
     }
 }
 
-/// Rejects the names of ACLs and SELinux labels. The cluster would store them but not enforce them, and
-/// `cp -p` sets the mode only if it cannot set an ACL.
+/// Rejects the names of NFSv4 ACLs and SELinux labels. The cluster would store them but not enforce them.
 fn supported(name: &str) -> Result<&str> {
     if name.starts_with("system.") || name == "security.selinux" {
         Err(Errno::EOPNOTSUPP)

@@ -143,7 +143,7 @@ pub(super) async fn make_dir(
     mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
-    let mode = query.mode.as_deref().map_or(Ok(0o755), parse_mode)?;
+    let mode = query.mode.as_deref().map(parse_mode).transpose()?;
     let client = caller.changing(&mut change, [&path])?;
     let made = client
         .fs()

@@ -21,6 +21,13 @@ pub(super) fn describe(op: &Op, action: &mut Action) {
     } else if attrs.mode != ModeChange::default() {
         action.set_arg("mode", format!("-{clear:04o}+{set:04o}"));
     }
+    if let Some(acls) = attrs
+        .acls
+        .as_ref()
+        .and_then(|it| serde_json::to_value(it).ok())
+    {
+        action.set_arg("acls", acls);
+    }
     if let Some(uid) = attrs.uid {
         action.set_arg("uid", uid.0);
     }
@@ -36,5 +43,5 @@ fn changes_of(op: &Op) -> Option<&AttrChanges> {
         _ => return None,
     };
     let sets_owner = attrs.uid.is_some() || attrs.gid.is_some();
-    (sets_owner || attrs.mode != ModeChange::default()).then_some(attrs)
+    (sets_owner || attrs.acls.is_some() || attrs.mode != ModeChange::default()).then_some(attrs)
 }

@@ -1,7 +1,8 @@
 //! The changes of attributes that an operation can carry.
 
 use bytes::Bytes;
-use dfs_core::types::{Gid, MODE_BITS, Timestamp, Uid, Xattrs};
+use dfs_access::{Acl, AclChange, AclChanges, AclKind, Acls};
+use dfs_core::types::{Attrs, Gid, Kind, MODE_BITS, Timestamp, Uid, Xattrs};
 use serde::{Deserialize, Serialize};
 
 /// The attributes to change; the default changes none. Changing the owner or group of a regular
@@ -14,6 +15,10 @@ pub struct AttrChanges {
     pub mtime: Option<Timestamp>,
     pub atime: Option<Timestamp>,
     pub xattrs: Option<Box<XattrChange>>,
+    /// Applied before `mode`.
+    pub acls: Option<Box<AclChanges>>,
+    /// The permission bits that a new entry loses, unless its directory has a default ACL.
+    pub umask: u16,
 }
 
 impl AttrChanges {
@@ -23,6 +28,56 @@ impl AttrChanges {
             mode: ModeChange::to(mode),
             ..AttrChanges::default()
         }
+    }
+
+    /// Returns the change that sets a complete ACL or removes it, as its extended attribute does in Linux.
+    pub fn acl(kind: AclKind, mut acl: Option<Acl>) -> AttrChanges {
+        let mut changes = AttrChanges::default();
+        if let (AclKind::Access, Some(complete)) = (kind, &acl) {
+            changes.mode.clear = 0o777;
+            changes.mode.set = complete.mode();
+            acl = complete.to_stored();
+        }
+        *changes.acls.insert(Box::default()).get_mut(kind) = AclChange::Replace(acl);
+        changes
+    }
+
+    /// Makes it give an entry exactly these ACLs.
+    pub fn set_acls(&mut self, acls: Acls) {
+        self.acls = Some(Box::new(acls.into()));
+    }
+
+    /// Gives an entry that it has created in a directory with the ACLs `parent` those that it does not set.
+    pub fn inherit_acls(&self, attrs: &mut Attrs, kind: Kind, parent: &Acls) {
+        let mut acls = parent.for_child(kind);
+        if let Some(changes) = &self.acls {
+            let own = Acls::of(attrs);
+            if changes.access != AclChange::Keep {
+                acls.access = own.access;
+            }
+            if changes.default != AclChange::Keep {
+                acls.default = own.default;
+            }
+        }
+        acls.store_in(attrs);
+    }
+
+    /// Returns the mode of an entry that it creates in a directory with the ACLs `parent`. `mode` is what
+    /// the entry would get with neither a umask nor a default ACL.
+    pub fn mode_of_new(&self, kind: Kind, mode: u16, parent: &Acls) -> u16 {
+        let has_own_acl = self
+            .acls
+            .as_ref()
+            .is_some_and(|it| it.access != AclChange::Keep);
+        if has_own_acl || kind == Kind::Symlink {
+            return mode;
+        }
+        let Some(default) = &parent.default else {
+            return mode & !(self.umask & 0o777);
+        };
+        // Where the request chooses nothing, the default ACL alone decides.
+        let widest = if kind == Kind::Dir { 0o777 } else { 0o666 };
+        (mode | widest & !self.mode.clear) & (default.mode() | !0o777)
     }
 }
 

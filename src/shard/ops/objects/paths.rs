@@ -14,7 +14,7 @@ use crate::state::caller::Caller;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{junctions, trash};
-use dfs_access::{Action, Rule, Subject};
+use dfs_access::{Acls, Action, Rule, Subject};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, DirOrigin};
 use dfs_proto::{AttrChanges, ObjectOp};
@@ -114,7 +114,7 @@ pub(super) fn ensure_below_bucket(path: &DfsPath, bucket_depth: u16) -> StepResu
 }
 
 /// Creates a directory that is open to all who can reach it, and to the writers of its parent. So
-/// the mode of a bucket decides for all its keys.
+/// the mode and the ACLs of a bucket decide for all its keys.
 pub(super) fn create_dir(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -122,8 +122,9 @@ pub(super) fn create_dir(
     origin: DirOrigin,
     rule: Option<Rule>,
 ) -> StepResult<Entry> {
-    let mode = AttrChanges::mode(location.parent_permissions().mode | 0o755);
-    dirs::create(batch, caller, location, &mode, origin, rule)
+    let mut changes = AttrChanges::mode(location.parent_permissions().mode | 0o755);
+    changes.set_acls(Acls::of(&batch.dir(location.parent)?.attrs));
+    dirs::create(batch, caller, location, &changes, origin, rule)
 }
 
 /// Frees a name that a hidden directory has (rule 2). Rejects any other directory.

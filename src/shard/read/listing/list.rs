@@ -10,7 +10,7 @@ use crate::schema::records::{Deleted, Entry, decode};
 use crate::schema::reject::corrupt_record;
 use crate::state::intents::first_locked_name;
 use bytes::Bytes;
-use dfs_access::{Action, Ancestors, Details};
+use dfs_access::{Acls, Action, Ancestors, Details};
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
@@ -198,6 +198,12 @@ impl UserView<'_> {
                 } else {
                     bare_info(&entry)
                 };
+                if let EntryInfo::Dir(dir) = &info {
+                    bytes += Acls::of(&dir.attrs)
+                        .entries()
+                        .map(size_of_val)
+                        .sum::<usize>();
+                }
                 page.push((name, info));
             }
             Ok(!more)

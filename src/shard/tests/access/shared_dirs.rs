@@ -22,7 +22,7 @@ use dfs_core::types::Replacement::{Never, Posix};
 use dfs_core::types::{Extensions, Extent, GroupId, Policy, ShardTime, Xattrs};
 use dfs_proto::{Effect, EntryRef, LockScope, ObjectStep, Op, Removal, Target, XattrChange};
 
-const ACL: &str = "system.posix_acl_access";
+const ACL: &str = "system.cifs_acl";
 const MONTH_MS: u64 = 30 * GRACE_MS_DEFAULT;
 
 #[test]
@@ -34,7 +34,7 @@ fn only_the_owner_changes_an_acl_or_the_settings_of_a_bucket() {
     }
     shard.user = bob();
     for op in [
-        set_xattr("/b", "system.posix_acl_default", 2),
+        set_xattr("/b", "system.nfs4_acl", 2),
         set_xattr("/b", "user.s3.acl", 2),
         set_xattr("/b/f", ACL, 2),
         xattr("/b/f", XattrChange::Remove(ACL.into())),

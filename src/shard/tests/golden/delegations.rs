@@ -133,6 +133,7 @@ fn delegation_message_encoding_is_stable() {
         incarnation: ClusterIncarnation(4),
         uid: Uid(5),
         gid: Gid(6),
+        has_admin_dirs: false,
         is_admin: true,
     };
     let responses = vec![

@@ -3,6 +3,7 @@
 use super::values::{ETAG, POLICY, S3_CHECKSUM, extents, name, time, xattrs};
 use super::{golden_variants, leases, posix, snapshot_ops};
 use crate::testing::path;
+use dfs_access::{Acl, AclKind};
 use dfs_core::error::{Code, Invalid, Reason, WatchEnd};
 use dfs_core::types::{
     ChunkHash, Compression, FileId, FileVersion, Gid, GroupId, Inode, Kind, OpSeq, Precondition,
@@ -21,6 +22,8 @@ fn changes() -> AttrChanges {
         mtime: Some(time(5)),
         atime: Some(time(6)),
         xattrs: Some(Box::new(XattrChange::Remove("a".into()))),
+        acls: AttrChanges::acl(AclKind::Default, Some(Acl::of_mode(0o750, None))).acls,
+        umask: 7,
     }
 }
 

@@ -6,11 +6,12 @@ use crate::schema::steps::TxnOutput;
 use crate::testing::{
     admin, ann, bob, bucket_policy, mkdir, mkdir_all, path, put, remove, rename, set_attrs,
 };
+use crate::tests::access::acls::give_bob;
 use crate::tests::access::{chmod, purge};
 use crate::tests::attrs::chown;
 use crate::tests::shards::shard_set::ShardSet;
 use crate::{STATE_MACHINE_VERSION, WriteBatch, apply, read};
-use dfs_access::DocumentKind;
+use dfs_access::{AclKind, DocumentKind};
 use dfs_core::codec;
 use dfs_core::error::{Code, Reason};
 use dfs_core::types::Precondition::Absent;
@@ -203,4 +204,24 @@ fn a_message_about_many_shards_has_the_documents_of_their_bucket_once() {
     let encoded = codec::encode(&output);
     assert!(encoded.len() < 4 * link_bytes);
     assert_eq!(codec::decode::<TxnOutput>(&encoded).unwrap(), output);
+}
+
+#[test]
+fn name_ranges_follow_the_acls_of_their_directory() {
+    for is_split_first in [false, true] {
+        let mut set = ShardSet::with(&["/d"], &["/d"]);
+        if is_split_first {
+            set.split_range("/d/m").unwrap();
+        }
+        for kind in AclKind::ALL {
+            set.op(give_bob("/d", kind, 7));
+        }
+        if !is_split_first {
+            set.split_range("/d/m").unwrap();
+        }
+        set.op(mkdir("/d/x"));
+        set.client.user = bob();
+        set.op(mkdir("/d/y"));
+        set.op(mkdir("/d/x/inherited"));
+    }
 }

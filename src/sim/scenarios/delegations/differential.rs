@@ -7,6 +7,7 @@ use super::fixture::{IDS, Process, Setup, create};
 use crate::workload::cross_shard_rename::path;
 use crate::workload::delegations::calls;
 use crate::workload::edits::random_bytes;
+use dfs_client::access::{Acl, AclChanges, AclEntry, AclKind, AclTag};
 use dfs_client::{
     AttrChanges, Body, Client, Edit, EntryInfo, ListOptions, ModeChange, Op, PosixOptions, Removal,
     XattrChange,
@@ -442,7 +443,25 @@ impl Test<'_> {
             mtime: time.filter(|_| self.one_in(rarity)),
             atime: time.filter(|_| self.one_in(rarity)),
             xattrs: self.one_in(5 * rarity).then(|| Box::new(xattr)),
+            acls: self.one_in(3 * rarity).then(|| self.acls()),
+            umask: self.pick(&[0, 0o027]),
         }
+    }
+
+    fn acls(&mut self) -> Box<AclChanges> {
+        let tags = [
+            AclTag::Owner,
+            AclTag::OwningGroup,
+            AclTag::Mask,
+            AclTag::Other,
+        ];
+        let rights = [7, 4, self.pick(&[5, 7]), 1];
+        let entries = tags.into_iter().zip(rights);
+        let acl = Acl::new(entries.map(|(tag, rights)| AclEntry { tag, rights }));
+        let acl = acl.ok().filter(|_| !self.one_in(4));
+        AttrChanges::acl(self.pick(&AclKind::ALL), acl)
+            .acls
+            .unwrap_or_default()
     }
 }
 

@@ -9,7 +9,7 @@ use crate::sync::SyncChange;
 use crate::upload::tree::markers::{delete_marker, put_marker};
 use crate::upload::tree::read_only::chmod;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, DirOrigin, Policy, Precondition, QuotaChange, Xattrs};
+use dfs_core::types::{Attrs, DfsPath, DirOrigin, Policy, Precondition, QuotaChange, Xattrs};
 use dfs_proto::{AdminStep, AttrChanges, EntryInfo, ModeChange, Op, Removal, SettingKind};
 use futures::future::try_join;
 use std::collections::BTreeMap;
@@ -165,7 +165,7 @@ impl Applier<'_> {
                 // its entries are replaced, and again when `last` follows the deletion of a marker.
                 changes.mtime = Some(self.job.target.client.env().clock.wall().into());
             }
-            let widened = changes.mode.set & !old.mode & SHARED_RIGHTS;
+            let widened = widened_bits(&changes, old);
             last.mode.set |= widened;
             changes.mode.set = changes.mode.set & !widened | rights;
             if changes != AttrChanges::default() {
@@ -340,4 +340,11 @@ fn by_depth(ops: Vec<PlannedOp>) -> BTreeMap<usize, Vec<PlannedOp>> {
             .push(planned);
     }
     levels
+}
+
+/// Returns the permission bits by which a change may give other users new rights. With another ACL, any
+/// of them may.
+fn widened_bits(changes: &AttrChanges, old: &Attrs) -> u16 {
+    let granted = if changes.acls.is_some() { 0 } else { old.mode };
+    changes.mode.set & !granted & SHARED_RIGHTS
 }

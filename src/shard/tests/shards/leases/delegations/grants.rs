@@ -5,14 +5,16 @@ use crate::schema::command::MaintenanceTask;
 use crate::schema::delegations::fence_key;
 use crate::schema::keys;
 use crate::schema::steps::{RecoveryStep, TxnStep};
-use crate::testing::{ann, bob, mkdir, mkdir_all, rename, set_attrs};
+use crate::testing::{ann, bob, bucket_policy, mkdir, mkdir_all, path, rename, set_attrs};
+use crate::tests::access::acls::give_bob;
 use crate::tests::shards::shard_set::FIRST;
 use crate::{check, read};
+use dfs_access::{AclKind, DocumentKind};
 use dfs_core::types::ClusterIncarnation;
 use dfs_core::types::Replacement::{Exchange, Never};
-use dfs_proto::AttrChanges;
 use dfs_proto::delegation::DelegationMode::{Read, Write};
 use dfs_proto::delegation::{DELEGATION_TTL_MS, RECALL_BACKOFF_MS};
+use dfs_proto::{AttrChanges, Op};
 
 #[test]
 fn a_subtree_with_shards_or_intents_is_not_delegated() {
@@ -169,4 +171,54 @@ fn the_check_finds_a_lost_index_row() {
     let mut records = set.records(FIRST);
     records.0.remove(&fence_key(grant.token.fence));
     assert_eq!(check::check(&records).unwrap().problems.len(), 1);
+}
+
+fn set_bucket_policy(at: &str) -> Op {
+    Op::SetDocument {
+        path: path(at),
+        kind: DocumentKind::Policy,
+        text: Some(bucket_policy(&["Deny bob s3:GetObject b/*"])),
+    }
+}
+
+#[test]
+fn a_change_of_permissions_waits_for_a_delegation_and_prevents_the_next() {
+    for change in [
+        give_bob("/b", AclKind::Access, 0),
+        give_bob("/b/d", AclKind::Access, 1),
+        set_bucket_policy("/b"),
+    ] {
+        let mut set = tree(&[]);
+        set.client.user = bob();
+        let grant = set.delegate("/b/d", 1, Read).unwrap();
+        set.client.user = ann();
+        assert_blocked(set.op_of(0, change.clone()));
+        set.client.user = bob();
+        assert!(!set.renews(&grant));
+        set.give_back(&grant);
+        set.client.user = ann();
+        set.op_of(0, change).unwrap();
+        set.client.user = bob();
+        set.client.time += 100 * RECALL_BACKOFF_MS;
+        assert_eq!(set.delegate("/b/d", 1, Read), None);
+    }
+}
+
+#[test]
+fn no_delegation_covers_a_bucket_from_above() {
+    let mut set = tree(&[]);
+    set.op(mkdir_all("/top/b"));
+    let grant = set.delegate("/top", 1, Write).unwrap();
+    set.give_back(&grant);
+    set.op(set_bucket_policy("/top/b"));
+    assert_eq!(set.delegate("/top", 1, Write), None);
+    assert_eq!(set.delegate("/top", 1, Read), None);
+}
+
+#[test]
+fn the_time_of_a_request_is_not_one_of_its_rights() {
+    let mut set = tree(&[]);
+    let grant = set.delegate("/b/d", 1, Read).unwrap();
+    set.client.user.time.0 += 1;
+    assert!(set.renews(&grant));
 }
