@@ -1,10 +1,12 @@
 //! The JSON form of a file or directory.
 
+pub(crate) mod acl;
 pub(crate) mod versioning;
 
 use crate::lock::ShownLock;
 use crate::timestamp::time;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use dfs_client::access::{AclTag, Acls};
 use dfs_client::{AccountNames, Client};
 use dfs_core::error::Result;
 use dfs_core::types::{
@@ -102,7 +104,7 @@ impl<'a> StatJson<'a> {
     }
 }
 
-/// Makes sure that `names` can name the owner, the group and the author of an entry.
+/// Makes sure that `names` can name the owner, the group and the author of an entry, and all in its ACLs.
 ///
 /// # Errors
 /// `unavailable` if no node responds within the client's timeout.
@@ -113,6 +115,14 @@ pub async fn learn_names(
 ) -> Result<()> {
     if let Some(attrs) = info.attrs() {
         names.learn(client, attrs.uid, attrs.gid).await?;
+        let tags = Vec::from_iter(Acls::of(attrs).entries().map(|entry| entry.tag));
+        for tag in tags {
+            match tag {
+                AclTag::User(uid) => names.learn(client, uid, attrs.gid).await?,
+                AclTag::Group(gid) => names.learn(client, attrs.uid, gid).await?,
+                _ => {}
+            }
+        }
     }
     if let EntryInfo::File(file) = info {
         names.learn(client, file.author, file.attrs.gid).await?;
@@ -209,6 +219,9 @@ struct AttrsJson<'a> {
     #[serde(serialize_with = "octal")]
     #[schema(value_type = String)]
     mode: u16,
+    /// The entries of its POSIX ACLs, such as `user:ann:rw-`, separated by commas. Omitted if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    acl: Option<String>,
 }
 
 impl<'a> AttrsJson<'a> {
@@ -224,6 +237,7 @@ impl<'a> AttrsJson<'a> {
             uid: attrs.uid,
             gid: attrs.gid,
             mode: attrs.mode,
+            acl: acl::acl_text(attrs, names),
         }
     }
 }

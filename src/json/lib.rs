@@ -52,6 +52,7 @@ pub use cluster::space::quota::{OwnerUsageJson, QuotasJson};
 pub use cluster::space::{DfJson, DuJson, RedundancySpaceJson};
 pub use cluster::status::{LoadHistoryJson, StatusJson, name_range};
 pub use diff::{DiffFrame, MirrorJson, RollbackJson, SnapshotChangeJson};
+pub use entry::acl::{AclJson, acl_text};
 pub use entry::versioning::{RetentionChange, VersionLockJson, VersioningChange, VersioningJson};
 pub use entry::{EntryJson, StatJson, base_name, device, learn_names, link_target};
 pub use error::{ErrorDocument, ErrorJson, ProblemJson};

@@ -31,6 +31,7 @@ pub const SYNONYMS: &[(&[&str], &str)] = &[
     (&["copy"], "cp"),
     (&["move", "rename"], "mv"),
     (&["link", "symlink"], "ln"),
+    (&["getfacl", "setfacl"], "acl"),
     (&["getfattr", "setfattr"], "xattr"),
     (&["search"], "find"),
     (&["info"], "stat"),

@@ -1,6 +1,7 @@
 //! The verbs that change and show attributes, policies and quotas, one file for each. `set_attrs` is
-//! what `chmod` and `chown` share.
+//! what `acl`, `chmod` and `chown` share.
 
+pub(crate) mod acl;
 pub(crate) mod ceiling;
 pub(crate) mod chmod;
 pub(crate) mod chown;

@@ -13,7 +13,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Attributes",
-        &["chmod", "chown", "access", "xattr", "policy"],
+        &["chmod", "chown", "access", "acl", "xattr", "policy"],
     ),
     (
         "Versions",

@@ -52,7 +52,7 @@ pub struct Args {
     /// closed files
     #[arg(long, conflicts_with_all = ["strict", "read_only"])]
     write_behind: bool,
-    /// Let all local users in, each as far as modes and owners allow. Unless you are root, this needs
+    /// Let all local users in, each as far as modes and ACLs allow. Unless you are root, this needs
     /// `user_allow_other` in /etc/fuse.conf
     #[arg(long)]
     allow_other: bool,

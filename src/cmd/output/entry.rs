@@ -3,6 +3,7 @@
 
 use crate::output::text::{Escaped, ModeString};
 use dfs_client::AccountNames;
+use dfs_client::access::Acls;
 use dfs_core::config::units::human_size;
 use dfs_core::types::{Device, DfsPath, FileInfo, Kind};
 use dfs_json::{EntryJson, Time, device, link_target};
@@ -89,7 +90,8 @@ impl<'a> Entry<'a> {
         let mode = ModeString(self.info.kind(), attrs.mode);
         let owner = self.names.user(attrs.uid);
         let group = self.names.group(attrs.gid);
-        write!(out, "{mode} {owner:<8} {group:<8} ")?;
+        let mark = if Acls::of(attrs).is_empty() { "" } else { "+" };
+        write!(out, "{mode}{mark} {owner:<8} {group:<8} ")?;
         let width = if style.human { 8 } else { 14 };
         match self.device() {
             Some(Device { major, minor }) => write!(out, "{:>width$} ", format!("{major},{minor}")),

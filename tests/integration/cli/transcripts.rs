@@ -29,7 +29,7 @@ macro_rules! transcripts {
     )*};
 }
 
-transcripts! { names files versions moves removal owners batch cluster snapshots urls }
+transcripts! { names files versions moves removal owners acls batch cluster snapshots urls }
 
 fn check(name: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))

@@ -183,6 +183,9 @@ fn write_attrs(out: &mut dyn Write, entry: Entry<'_>, attrs: &Attrs) -> io::Resu
         attrs.uid, attrs.gid
     )?;
     writeln!(out, "    mode: {:04o} ({letters})", attrs.mode)?;
+    if let Some(acl) = dfs_json::acl_text(attrs, entry.names) {
+        writeln!(out, "     acl: {acl}")?;
+    }
     writeln!(out, " created: {}", Time::exact(attrs.created.wall_time()))?;
     writeln!(out, "modified: {}", Time::exact(attrs.mtime.wall_time()))?;
     writeln!(out, " changed: {}", Time::exact(attrs.ctime.wall_time()))

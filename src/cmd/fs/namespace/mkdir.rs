@@ -24,9 +24,9 @@ pub struct Args {
     /// Create missing parent directories, and do not fail if the directory exists
     #[arg(short, long)]
     parents: bool,
-    /// Permission bits in octal
-    #[arg(long, value_name = "MODE", value_parser = parse_mode, default_value = "755")]
-    mode: u16,
+    /// Permission bits in octal (default: 755, or what a default ACL gives)
+    #[arg(long, value_name = "MODE", value_parser = parse_mode)]
+    mode: Option<u16>,
     #[command(flatten)]
     op: OpFlag,
     /// Remote directories to create
@@ -40,7 +40,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let changes = paths.into_iter().map(|path| Op::Mkdir {
         path,
         parents: args.parents,
-        attrs: AttrChanges::mode(args.mode),
+        attrs: args.mode.map(AttrChanges::mode).unwrap_or_default(),
         posix: None,
     });
     let mut sender = Sender::new(cx, &client, &args.op);

@@ -61,7 +61,7 @@ pub async fn make_dir(client: &Client, ids: &OpIds, path: &DfsPath, parents: boo
     }
     match client
         .fs()
-        .mkdir(path, 0o755, parents, &OpIds::Automatic)
+        .mkdir(path, None, parents, &OpIds::Automatic)
         .await
     {
         Err(error) if error.is(Reason::DirExists) => Ok(()),
