@@ -108,6 +108,7 @@ need_e2e_tools() {
     need git git
     need openssl openssl
     need rsync rsync
+    need setfacl acl
     want fusermount3 fuse3
     need_python base backup console lint "$@"
 }

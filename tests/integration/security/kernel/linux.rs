@@ -3,7 +3,10 @@
 //! Linux keeps ids for each thread. The C library's functions change those of all threads, so this
 //! file makes the system calls itself, and other tests are not affected.
 
-use super::model::{Call, Entry, Failure, Kind, LINK_TARGET, SOME_TIME, User, Verdict};
+use super::model::{
+    Call, Entry, Failure, Kind, LINK_TARGET, SOME_TIME, User, Verdict, digest_of_acls,
+};
+use dfs_client::access::{Acl, AclKind};
 use dfs_client::types::Replacement;
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -20,7 +23,7 @@ const OPEN_DIR: &str = "open";
 /// Makes `dir` the working directory of this thread, with a umask of 0.
 ///
 /// # Errors
-/// The thread cannot act as other users, or the file system has no extended attributes.
+/// The thread cannot act as other users, or the file system has no extended attributes or ACLs.
 pub fn enter(dir: &Path) -> io::Result<()> {
     // SAFETY: two system calls without pointers.
     unsafe {
@@ -29,6 +32,7 @@ pub fn enter(dir: &Path) -> io::Result<()> {
     }
     std::env::set_current_dir(dir)?;
     fs::set_permissions(".", Permissions::from_mode(0o755))?;
+    execute(".", &Call::SetAcl(AclKind::Default, None))?;
     execute(OPEN_DIR, &Call::Mkdir(0o777))?;
     for name in ["user.probe", "trusted.probe"] {
         execute(".", &Call::SetXattr(name, String::new()))?;
@@ -94,7 +98,12 @@ fn execute(path: &str, call: &Call) -> io::Result<String> {
     let write = |options: &mut OpenOptions, text: &str| {
         // Without O_CREAT for a file that exists, because of the sysctl `fs.protected_regular`.
         let options = options.create(fs::symlink_metadata(path).is_err());
-        options.mode(0o644).open(path)?.write_all(text.as_bytes())
+        // SAFETY: a system call without pointers.
+        let set_umask = |mask| unsafe { libc::umask(mask) };
+        set_umask(0o022);
+        let file = options.mode(0o666).open(path);
+        set_umask(0);
+        file?.write_all(text.as_bytes())
     };
     let mut open = OpenOptions::new();
     let done = match call {
@@ -159,6 +168,16 @@ fn execute_raw(path: &str, call: &Call) -> io::Result<String> {
                 let name = c(name);
                 libc::lremovexattr(path, name.as_ptr()).into()
             }
+            Call::SetAcl(kind, acl) => {
+                let name = c(kind.xattr());
+                match acl.as_ref().map(Acl::to_xattr) {
+                    Some(value) => {
+                        libc::lsetxattr(path, name.as_ptr(), value.as_ptr().cast(), value.len(), 0)
+                            .into()
+                    }
+                    None => libc::lremovexattr(path, name.as_ptr()).into(),
+                }
+            }
             _ => unreachable!("the standard library has {call:?}"),
         }
     };
@@ -171,6 +190,21 @@ fn names(dir: &str) -> io::Result<Vec<String>> {
     let mut names: Vec<String> = names.collect::<io::Result<_>>()?;
     names.sort();
     Ok(names)
+}
+
+fn acl(path: &str, kind: AclKind) -> Option<Vec<u8>> {
+    let [path, name] = [path, kind.xattr()].map(|text| CString::new(text).unwrap());
+    let mut value = [0u8; 1_024];
+    // SAFETY: both strings end in NUL, and the buffer has the given length.
+    let len = unsafe {
+        libc::lgetxattr(
+            path.as_ptr(),
+            name.as_ptr(),
+            value.as_mut_ptr().cast(),
+            value.len(),
+        )
+    };
+    Some(value[..usize::try_from(len).ok()?].to_vec())
 }
 
 pub fn lstat(path: &str) -> io::Result<Entry> {
@@ -186,6 +220,7 @@ pub fn lstat(path: &str) -> io::Result<Entry> {
         gid: found.gid(),
         mode: (found.mode() & 0o7777) as u16,
         size,
+        acls: digest_of_acls(AclKind::ALL.map(|kind| acl(path, kind))),
     })
 }
 

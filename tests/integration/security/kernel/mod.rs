@@ -1,10 +1,11 @@
 //! A differential test of permissions: random users run random operations on random trees, against
 //! the Linux kernel and against a node whose tree is split into shards. Both must give the same
-//! verdict and leave the same owner, group, mode and size.
+//! verdict and leave the same owner, group, mode, ACLs and size.
 //!
 //! It needs root; without it, it prints that it was skipped and passes. `DFS_KERNEL_SEEDS=A..B`
 //! runs other trees, and `differences` lists what is meant to differ.
 
+mod acls;
 mod differences;
 mod linux;
 mod model;
@@ -39,7 +40,24 @@ const UNKNOWN_ID: u32 = 4_000;
 
 #[test]
 fn random_operations_get_the_same_verdict_as_from_the_kernel() {
-    let seeds = std::env::var("DFS_KERNEL_SEEDS").map_or(SEEDS, |text| {
+    run(SEEDS, false);
+}
+
+#[test]
+fn random_acl_operations_get_the_same_verdict_as_from_the_kernel() {
+    run(0..2, true);
+}
+
+mod slow {
+    #[test]
+    fn ten_thousand_acl_operations_get_the_same_verdict_as_from_the_kernel() {
+        assert!(super::run(2..40, true).is_none_or(|operations| operations >= 10_000));
+    }
+}
+
+/// Returns the number of operations that were compared; `None` if the test was skipped.
+fn run(seeds: Range<u64>, has_acls: bool) -> Option<usize> {
+    let seeds = std::env::var("DFS_KERNEL_SEEDS").map_or(seeds, |text| {
         let (from, to) = text.split_once("..").expect("DFS_KERNEL_SEEDS is A..B");
         from.parse().unwrap()..to.parse().unwrap()
     });
@@ -50,11 +68,14 @@ fn random_operations_get_the_same_verdict_as_from_the_kernel() {
             let cluster = start_cluster();
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             let runtime = runtime.enable_all().build().unwrap();
-            runtime.block_on(compare(&cluster, seeds));
+            Some(runtime.block_on(compare(&cluster, seeds, has_acls)))
         }
-        Err(error) => eprintln!("SKIPPED: needs root and extended attributes ({error})"),
+        Err(error) => {
+            eprintln!("SKIPPED: needs root, extended attributes and ACLs ({error})");
+            None
+        }
     };
-    std::thread::scope(|scope| scope.spawn(test).join().unwrap());
+    std::thread::scope(|scope| scope.spawn(test).join().unwrap())
 }
 
 fn start_cluster() -> Cluster {
@@ -80,7 +101,7 @@ async fn connect(cluster: &Cluster, identity: &Path) -> Client {
     Client::connect(env, options).await.unwrap()
 }
 
-async fn compare(cluster: &Cluster, seeds: Range<u64>) {
+async fn compare(cluster: &Cluster, seeds: Range<u64>, has_acls: bool) -> usize {
     let admin = connect(cluster, &cluster.members[0].data.join("admin.dfs")).await;
     let names = admin.fs().all_account_names().await.unwrap();
     let uid = 0;
@@ -97,7 +118,7 @@ async fn compare(cluster: &Cluster, seeds: Range<u64>) {
     listed.run_listed().await;
     for seed in seeds.clone() {
         let mut tree = Tree::new(&users, &mut tally, format!("seed{seed}"), seed);
-        tree.run().await;
+        tree.run(has_acls).await;
     }
     eprintln!("{} operations", tally.operations);
     assert!(tally.faults.is_empty(), "{}", tally.faults.join("\n"));
@@ -105,10 +126,13 @@ async fn compare(cluster: &Cluster, seeds: Range<u64>) {
     let listed = INTENDED.iter().map(|difference| difference.what);
     let unused: Vec<_> = listed.filter(|it| !tally.intended.contains(it)).collect();
     assert!(unused.is_empty(), "never occurred: {unused:#?}");
-    if seeds == SEEDS {
+    if has_acls {
+        assert!(tally.allowed.contains("SetAcl") && tally.denied.contains("SetAcl"));
+    } else if seeds == SEEDS {
         assert_eq!(tally.allowed.len(), 17, "{:?}", tally.allowed);
         assert_eq!(tally.denied, tally.allowed);
     }
+    tally.operations
 }
 
 #[derive(Default)]
@@ -179,7 +203,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    async fn run(&mut self) {
+    async fn run(&mut self, has_acls: bool) {
         let mode = self.pick(&[0o777, 0o1777]);
         self.step(0, self.top.clone(), Call::Mkdir(mode)).await;
         for number in 0..ENTRIES {
@@ -193,14 +217,26 @@ impl<'a> Tree<'a> {
             for call in [create, chown, Call::Chmod(self.mode())] {
                 self.step(0, path.clone(), call).await;
             }
+            if has_acls {
+                let call = self.set_acl(&path);
+                self.step(0, path, call).await;
+            }
         }
         for number in 0..OPERATIONS {
             if number % (OPERATIONS / 2) == 0 {
                 self.split().await;
             }
             // The administrator acts half as often as each other user.
-            let user = self.rng.random_range(1..2 * self.users.len()) / 2;
-            let (path, call) = self.operation(number);
+            let mut user = self.rng.random_range(1..2 * self.users.len()) / 2;
+            let (mut path, mut call) = self.operation(number);
+            if has_acls && self.rng.random_bool(0.3) {
+                path = self.existing(None);
+                call = self.set_acl(&path);
+                // Most attempts come from the owner, so that they have an effect.
+                let uid = self.entries.get(&path).map(|entry| entry.uid);
+                let owner = self.users.iter().position(|(it, _)| Some(it.uid) == uid);
+                user = owner.filter(|_| self.rng.random_bool(0.7)).unwrap_or(user);
+            }
             self.step(user, path, call).await;
         }
         let stored = remote::tree(&self.users[0].1, &self.top).await;
@@ -364,6 +400,16 @@ impl<'a> Tree<'a> {
         } else {
             (path, call)
         }
+    }
+
+    fn set_acl(&mut self, path: &str) -> Call {
+        let is_dir = self
+            .entries
+            .get(path)
+            .is_some_and(|it| it.kind == Kind::Dir);
+        let uids = [self.uid(), self.uid()];
+        let gids = [self.gid(), self.gid(), self.gid()];
+        acls::random_change(&mut self.rng, is_dir, &uids, &gids)
     }
 
     fn pick<T: Clone>(&mut self, choices: &[T]) -> T {

@@ -1,6 +1,8 @@
 //! The operations, results and attributes that the kernel and dfs have in common.
 
+use dfs_client::access::{Acl, AclKind};
 use dfs_client::types::Replacement;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 pub const SET_UID: u16 = 0o4000;
 pub const SET_GID: u16 = 0o2000;
@@ -31,7 +33,7 @@ pub enum Call {
     Read,
     /// Creates an empty file with this mode, unless the name exists.
     Create(u16),
-    /// These two create the file with mode 0644 if it is absent.
+    /// These two create the file with the default mode if it is absent.
     Overwrite(String),
     Append(String),
     Mkdir(u16),
@@ -45,6 +47,8 @@ pub enum Call {
     GetXattr(&'static str),
     SetXattr(&'static str, String),
     RemoveXattr(&'static str),
+    /// Sets a complete ACL, or removes it.
+    SetAcl(AclKind, Option<Acl>),
 }
 
 impl Call {
@@ -65,7 +69,12 @@ impl Call {
     pub fn follows_links(&self) -> bool {
         matches!(
             self,
-            Call::List | Call::Read | Call::Overwrite(_) | Call::Append(_) | Call::Chmod(_)
+            Call::List
+                | Call::Read
+                | Call::Overwrite(_)
+                | Call::Append(_)
+                | Call::Chmod(_)
+                | Call::SetAcl(..)
         )
     }
 }
@@ -102,6 +111,16 @@ pub struct Entry {
     pub mode: u16,
     /// 0 for a directory.
     pub size: u64,
+    /// See [`digest_of_acls`].
+    pub acls: u64,
+}
+
+/// Returns a hash of the access ACL and the default ACL, as extended attributes; 0 without any.
+pub fn digest_of_acls(values: [Option<Vec<u8>>; 2]) -> u64 {
+    if values == [None, None] {
+        return 0;
+    }
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(values)
 }
 
 impl std::fmt::Debug for Entry {
@@ -109,7 +128,11 @@ impl std::fmt::Debug for Entry {
         let kind = self.kind;
         let mode = self.mode;
         let size = self.size;
-        write!(f, "{kind:?} {}:{} {mode:04o} {size}B", self.uid, self.gid)
+        write!(
+            f,
+            "{kind:?} {}:{} {mode:04o} {size}B ACLs {:x}",
+            self.uid, self.gid, self.acls
+        )
     }
 }
 

@@ -1,10 +1,12 @@
 //! Executes operations through the client library.
 
-use super::model::{Call, Entry, Failure, Kind, LINK_TARGET, SOME_TIME, Verdict};
+use super::model::{Call, Entry, Failure, Kind, LINK_TARGET, SOME_TIME, Verdict, digest_of_acls};
+use dfs_client::access::{AclKind, Acls};
 use dfs_client::types::{self, DfsPath, Gid, Precondition, ReadLevel, Timestamp, Uid};
 use dfs_client::{
-    AttrChanges, Body, Client, Code, Data, EntryInfo, GetOptions, Input, ListOptions, NoProgress,
-    Op, OpIds, Overwrite, PutOptions, Reason, Removal, Result, Target, Write, XattrChange,
+    AclReason, AttrChanges, Body, Client, Code, Data, EntryInfo, GetOptions, Input, ListOptions,
+    NoProgress, Op, OpIds, Overwrite, PutOptions, Reason, Removal, Result, Target, Write,
+    XattrChange,
 };
 use std::collections::BTreeMap;
 
@@ -23,6 +25,8 @@ pub async fn run(client: &Client, path: &str, call: &Call) -> Verdict {
         (Code::Exists, _) => Failure::Exists,
         (Code::NotEmpty, _) => Failure::NotEmpty,
         (Code::Conflict, _) => Failure::WrongKind,
+        // Linux answers EACCES.
+        (_, Some(Reason::Acl(AclReason::DefaultOnFile))) => Failure::Denied,
         (_, Some(Reason::BelowItself)) => Failure::Invalid,
         _ => panic!("{path}: {call:?}: {error}"),
     })
@@ -135,6 +139,7 @@ fn op(path: DfsPath, call: &Call) -> Op {
                 posix: None,
             };
         }
+        Call::SetAcl(kind, acl) => attrs = AttrChanges::acl(kind, acl),
         Call::Chmod(mode) => attrs = AttrChanges::mode(mode),
         Call::Chown(uid, gid) => (attrs.uid, attrs.gid) = (uid.map(Uid), gid.map(Gid)),
         Call::Utimes => attrs.mtime = Timestamp::new(SOME_TIME, 0),
@@ -161,12 +166,14 @@ fn entry(info: &EntryInfo) -> Entry {
         _ => (Kind::Dir, 0),
     };
     let attrs = info.attrs().unwrap();
+    let acl = |kind| Some(Acls::of(attrs).complete(kind, attrs.mode)?.to_xattr());
     Entry {
         kind,
         uid: attrs.uid.0,
         gid: attrs.gid.0,
         mode: attrs.mode,
         size,
+        acls: digest_of_acls(AclKind::ALL.map(acl)),
     }
 }
 
