@@ -8,6 +8,8 @@ const FILE_LINES_MAX: usize = 500;
 
 /// Files that read better in one piece, with their own limits.
 const LONG_FILES: &[(&str, usize)] = &[
+    // One table of all operations.
+    ("src/proto/change/facts.rs", 550),
     // All messages between nodes, each beside its response.
     ("src/proto/peer.rs", 550),
     // The steps of one write, in order.

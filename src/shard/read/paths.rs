@@ -401,9 +401,7 @@ pub(super) fn dir_info(
 ) -> Result<DirInfo> {
     let own = record.inherited();
     let tag = subtree_tag(shard, inode, &record, access.ancestors);
-    let policy = record.settings.policy;
-    let quota = record.settings.quota;
-    let documents = record.settings.documents.clone();
+    let documents = &own.settings.documents;
     let origin = record.origin;
     let has_ranges = record.division().ranges > 0;
     let has_markers = record.version_stats().markers > 0;
@@ -418,11 +416,11 @@ pub(super) fn dir_info(
     } else {
         dir.withhold_stats();
     }
-    dir.set_own_policy(policy);
+    dir.set_own_policy(own.settings.policy);
     for kind in documents.iter().flat_map(|it| it.by_kind().keys()) {
         dir.note_document(*kind);
     }
-    dir.attrs.extensions.set_or_remove(&quota);
+    dir.attrs.extensions.set_or_remove(&own.settings.quota);
     dir.set_origin(origin);
     dir.set_has_markers(has_markers && dir.is_readable());
     dir.set_without_ranges(has_ranges.then_some(shard));
