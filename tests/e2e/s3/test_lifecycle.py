@@ -284,8 +284,9 @@ def test_a_restarted_node_continues_an_interrupted_run(new_cluster, tmp_path):
 
 def test_rules_have_the_rights_of_their_author_and_their_failures_show(new_cluster):
     cluster = new_cluster(1)
-    cluster.dfs("user", "add", OWNER, "--group", OWNER, "--group", "staff")
     owner, admin = cluster.s3(key=cluster.key(user=OWNER)), cluster.s3()
+    cluster.dfs("group", "add", "staff")
+    cluster.dfs("user", "set", OWNER, "--add-group", "staff")
     owner.create_bucket(Bucket="logs")
     cluster.dfs("mkdir", "--mode", "770", "/s3/logs/team")
     cluster.dfs("chown", ":staff", "/s3/logs/team")
