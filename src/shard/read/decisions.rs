@@ -9,8 +9,8 @@ use crate::state::permission;
 use crate::versioning::chain::VersionChain;
 use dfs_access::policy::Fact;
 use dfs_access::{
-    Action, Ancestors, Details, DirSettings, Permissions, Principal, Role, Rule, Subject,
-    Superseded, TAGS_XATTR, Target, UnderPolicy, Verdict,
+    Action, Ancestors, Details, DirSettings, HeldByAdmin, Permissions, Principal, Role, Rule,
+    Subject, Superseded, TAGS_XATTR, Target, UnderPolicy, Verdict,
 };
 use dfs_core::error::{AccessReason, Error, Reason, Result};
 use dfs_core::types::{
@@ -239,6 +239,7 @@ impl<'a> PathAccess<'a> {
             file.attrs.extensions.take::<LegalHold>();
         }
         file.attrs.extensions.take::<Superseded>();
+        file.attrs.extensions.take::<HeldByAdmin>();
         if self.has_policy(Subject::Name) {
             file.attrs.extensions.set(&UnderPolicy);
         }

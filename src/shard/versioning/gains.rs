@@ -11,12 +11,13 @@ use crate::state::content::blobs;
 use crate::state::permission::STEPS_PER_UNIT;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
+use crate::versioning::chain::VersionChain;
 use crate::versioning::rights;
 use crate::versioning::walk::Walk;
 use dfs_access::policy::{Fact, Values};
 use dfs_access::{Action, Ancestors, MoveEnd, PublicObject, Subject, TAGS_XATTR, Target};
-use dfs_core::error::{AccessReason, VersioningReason};
-use dfs_core::types::{DfsPath, Kind};
+use dfs_core::error::{AccessReason, Reason, Result, VersioningReason};
+use dfs_core::types::{DfsPath, FileInfo, Kind};
 
 /// The checks of one entry's way. They pass a caller who is not checked.
 #[derive(Clone, Copy)]
@@ -131,29 +132,48 @@ impl<'a> GainCheck<'a> {
         let mut walk = Walk::new(entry, self.to.as_str(), ancestors);
         while let Some(visited) = walk.next(batch, |_, _| true)? {
             ensure_in_shard(&visited.entry)?;
-            let Some(file) = visited.entry.file() else {
+            let Some(chain) = VersionChain::of(visited.entry) else {
                 continue;
             };
-            let xattrs = blobs::xattrs(batch, file.attrs.xattrs)?;
-            let tags = xattrs.0.get(TAGS_XATTR).filter(|tags| !tags.is_empty());
-            let mut target = Target::new(&visited.path, ancestors, Subject::Name);
-            target.details = rights::implied_details();
-            target.details.values = Values {
-                request_tags: tags.map_or(Fact::Absent, |tags| Fact::Known(&tags[..])),
-                ..Values::CHECKED_ELSEWHERE
-            };
-            for action in [Action::Create]
-                .into_iter()
-                .chain(tags.map(|_| Action::SetTags))
-            {
-                let verdict = walk.decide(batch, self.caller, action, target)?;
-                if visited.is_removed && !verdict.is_allowed() {
-                    return reject(VersioningReason::MustCopy);
+            let target = Target::new(&visited.path, ancestors, Subject::Name);
+            // An old version can become the current one again.
+            for number in chain.numbers() {
+                let file = chain.read(batch, number)?;
+                let is_live = !visited.is_removed
+                    && number == chain.latest.version
+                    && file.kind() != Kind::DeleteMarker;
+                match self.denial_to_create(batch, &mut walk, target, &file)? {
+                    Some(why) if is_live => return reject(why),
+                    Some(_) => return reject(VersioningReason::MustCopy),
+                    None => ensure_complete(&walk)?,
                 }
-                verdict.result()?;
             }
         }
         ensure_complete(&walk)
+    }
+
+    fn denial_to_create(
+        self,
+        batch: &WriteBatch<'_>,
+        walk: &mut Walk,
+        name: Target<'_>,
+        file: &FileInfo,
+    ) -> Result<Option<Reason>> {
+        let xattrs = blobs::xattrs(batch, file.attrs.xattrs)?;
+        let tags = xattrs.0.get(TAGS_XATTR).filter(|tags| !tags.is_empty());
+        let mut target = name;
+        target.details.is_implied = true;
+        target.details.values = Values {
+            request_tags: tags.map_or(Fact::Absent, |tags| Fact::Known(&tags[..])),
+            ..Values::CHECKED_ELSEWHERE
+        };
+        let verdict = walk.decide(batch, self.caller, Action::Create, target)?;
+        if verdict.is_allowed() && tags.is_some() {
+            return Ok(walk
+                .decide(batch, self.caller, Action::SetTags, target)?
+                .denial);
+        }
+        Ok(verdict.denial)
     }
 
     fn end(self, location: &'a EntryLocation, kind: Kind) -> MoveEnd<'a> {

@@ -175,7 +175,7 @@ impl Walk {
         };
         for &action in actions.iter().filter(|it| applies(**it, subject)) {
             let verdict = self.decide(batch, caller, action, target)?;
-            // Without versioning, whoever may move a file can take it to where it may be purged.
+            // Without versioning, a user who may move a file can take it to where it may be purged.
             let is_free = action == Action::Erase && visited.ancestors.custodian.is_none();
             if rights::is_forbidden(verdict) || !verdict.is_allowed() && !is_free {
                 return Ok(Some((action, verdict)));

@@ -222,7 +222,7 @@ def test_a_rename_gains_no_access_to_old_versions(cluster, bob, private, shared)
         # Under the same rules the history moves along. Under others, only a copy arrives.
         for key, version in [(f"{name}-b", 2), (f"{BOB}/gained-{name}", 1)]:
             s3.rename_object(Bucket=bucket, Key=key, RenameSource=source)
-            assert cluster.json("stat", f"/s3/{bucket}/{key}")["version"] == version, key
+            assert cluster.json("stat", f"/s3/{bucket}/{key}")["etag"].startswith(f"{version}-"), key
             source = key
 
 

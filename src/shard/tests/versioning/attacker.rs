@@ -1,5 +1,5 @@
-//! No sequence of Bob's operations, with or without a signature, lets him read another user's content or
-//! erase another user's versioned history unless he could at its start.
+//! No sequence of Bob's operations, with or without a signature, reads another user's content or
+//! erases another user's versioned history that was denied at its start.
 
 use super::moves::LIFECYCLE;
 use super::support::{erase, on_version, purge, set_versioning};
@@ -39,15 +39,15 @@ const STATEMENTS: [&str; 11] = [
     "Deny * s3:GetObjectVersion b/t/*",
 ];
 
-struct Dice {
+struct Random {
     seed: u64,
-    throws: u64,
+    draws: u64,
 }
 
-impl Dice {
+impl Random {
     fn below(&mut self, end: usize) -> usize {
-        self.throws += 1;
-        xxh3_64_with_seed(&self.throws.to_le_bytes(), self.seed) as usize % end
+        self.draws += 1;
+        xxh3_64_with_seed(&self.draws.to_le_bytes(), self.seed) as usize % end
     }
 
     fn pick<T: Clone>(&mut self, items: &[T]) -> T {
@@ -64,7 +64,7 @@ struct World {
 
 impl World {
     /// Each version of another user holds its first path and its number.
-    fn new(dice: &mut Dice) -> World {
+    fn new(random: &mut Random) -> World {
         let mut shard = TestShard::default();
         shard.user = admin();
         shard.op(chmod("/", 0o777));
@@ -75,25 +75,25 @@ impl World {
             let owner = if dir == "/b" {
                 owners[0]
             } else {
-                dice.pick(&owners)
+                random.pick(&owners)
             };
             shard.op(chown(dir, Some(owner), Some(bob().gid.0)));
-            shard.op(chmod(dir, dice.pick(&DIR_MODES)));
+            shard.op(chmod(dir, random.pick(&DIR_MODES)));
             let file = format!("{dir}/f");
-            let owner = dice.pick(&owners);
+            let owner = random.pick(&owners);
             for number in 1..=2 {
                 shard.put(&file, &format!("{file} {number}"), Supersede);
                 shard.op(chown(&file, Some(owner), None));
-                shard.op(chmod(&file, dice.pick(&[0o600, 0o622, 0o644, 0o666])));
+                shard.op(chmod(&file, random.pick(&[0o600, 0o622, 0o644, 0o666])));
             }
-            shard.op(chmod(dir, dice.pick(&DIR_MODES)));
+            shard.op(chmod(dir, random.pick(&DIR_MODES)));
             paths.extend([dir.to_owned(), file]);
         }
-        let state = dice.pick(&[None, Some(Enabled), Some(Suspended)]);
+        let state = random.pick(&[None, Some(Enabled), Some(Suspended)]);
         if let Some(state) = state {
             shard.op(set_versioning("/b", state));
         }
-        let statements = [(); 5].map(|()| dice.pick(&STATEMENTS));
+        let statements = [(); 5].map(|()| random.pick(&STATEMENTS));
         shard.install_policy("/b", &ann(), &statements);
         shard.install_document("/b", &ann(), DocumentKind::Lifecycle, LIFECYCLE);
         shard.user = bob();
@@ -106,17 +106,17 @@ impl World {
         }
     }
 
-    fn any_op(&self, dice: &mut Dice) -> Op {
+    fn any_op(&self, random: &mut Random) -> Op {
         let exists = |at: &&str| {
             let view = &self.shard.keyspace;
             read::lookup(view, &path(at)).is_ok() || read::versions(view, &path(at)).is_ok()
         };
         let all = Vec::from_iter(self.paths.iter().map(String::as_str));
         let existing = Vec::from_iter(all.iter().copied().filter(exists));
-        let at = dice.pick(&existing);
-        let name = dice.pick(&["f", "g", "s", "p", "t", "bob"]);
-        let new = &format!("{}/{name}", dice.pick(&existing).trim_end_matches("/f"));
-        match dice.below(20) {
+        let at = random.pick(&existing);
+        let name = random.pick(&["f", "g", "s", "p", "t", "bob"]);
+        let new = &format!("{}/{name}", random.pick(&existing).trim_end_matches("/f"));
+        match random.below(20) {
             0 => mkdir(new),
             1 => put(at, "bob", Supersede),
             2 => write(at, Body::Special(Special::Symlink("x".into())), Supersede),
@@ -124,15 +124,15 @@ impl World {
             4 => remove(at, Removal::Tree),
             5 => delete(at, Any, None),
             6 => purge(at),
-            7 => undelete(dice.pick(&all)),
-            8 => set_versioning(at, dice.pick(&[Enabled, Suspended])),
+            7 => undelete(random.pick(&all)),
+            8 => set_versioning(at, random.pick(&[Enabled, Suspended])),
             9 => hard_link(at, &format!("{at}g")),
             10 | 11 => erase(
                 at,
-                VersionId::Number(FileVersion(dice.pick(&[1, 2, 3]))),
+                VersionId::Number(FileVersion(random.pick(&[1, 2, 3]))),
                 false,
             ),
-            12 | 13 => rename(at, dice.pick(&existing), dice.pick(&[Exchange, Posix])),
+            12 | 13 => rename(at, random.pick(&existing), random.pick(&[Exchange, Posix])),
             _ => rename(at, new, Never),
         }
     }
@@ -198,9 +198,9 @@ impl World {
 
 /// Returns the number of operations that were permitted.
 fn attack(seed: u64) -> usize {
-    let dice = &mut Dice { seed, throws: 0 };
-    let mut world = World::new(dice);
-    let nobody = User {
+    let random = &mut Random { seed, draws: 0 };
+    let mut world = World::new(random);
+    let unsigned = User {
         uid: Uid::ANONYMOUS,
         ..User::default()
     };
@@ -208,7 +208,7 @@ fn attack(seed: u64) -> usize {
         bob(),
         Principal {
             role: Role::Anonymous,
-            ..named("", nobody)
+            ..named("", unsigned)
         },
     ];
     let open = world.readable(&attackers);
@@ -216,8 +216,8 @@ fn attack(seed: u64) -> usize {
     history.retain(|it| world.is_versioned && it.starts_with(b"/b/") && !it.starts_with(b"/b/t/"));
     let mut done = Vec::new();
     for _ in 0..STEPS {
-        let op = world.any_op(dice);
-        world.shard.user = attackers[dice.pick(&[0, 0, 0, 1])].clone();
+        let op = world.any_op(random);
+        world.shard.user = attackers[random.pick(&[0, 0, 0, 1])].clone();
         if world.shard.try_op(op.clone()).is_err() {
             continue;
         }
@@ -228,7 +228,7 @@ fn attack(seed: u64) -> usize {
             gained.is_empty(),
             "attack({seed}) reads {gained:?} after {done:?}"
         );
-        if dice.below(2) == 0 {
+        if random.below(2) == 0 {
             world.run_lifecycle();
         }
         let lost = &history - &world.readable(&[Principal::NODE]);

@@ -110,6 +110,8 @@ fn a_move_brings_no_tags_that_the_user_could_not_set() {
             Code::Denied
         );
     }
+    shard.put("/out/d/f", "without tags", Supersede);
+    shard.rejected_with(rename("/out/d/f", "/b/x", Never), MustCopy.into());
     shard.op(rename("/out/f", "/b/x", Never));
 }
 
