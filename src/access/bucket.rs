@@ -84,6 +84,14 @@ impl Bucket {
         CannedAcl::named(&self.documents().get(DocumentKind::Acl)?.text)
     }
 
+    /// Returns whether a public policy or ACL is in force, unless a ceiling forbids it. `path` is in the bucket.
+    pub fn is_public(&self, path: &str) -> bool {
+        let is_in_force = |kind, is_blocked: bool| !is_blocked && self.author(kind, path).is_some();
+        is_in_force(DocumentKind::Acl, self.block().ignore_public_acls)
+            || is_in_force(DocumentKind::Policy, self.block().restrict_public_buckets)
+                && self.policy().is_some_and(Policy::is_public)
+    }
+
     /// Returns the author of a document that may still grant or expire. `path` is in the bucket.
     pub fn author(&self, kind: DocumentKind, path: &str) -> Option<&User> {
         let document = self.documents().get(kind)?;

@@ -76,6 +76,13 @@ impl Decision<'_> {
             .details
             .snapshot_path
             .unwrap_or(self.target.path);
+        // S3 clients begin with these questions, whatever part of the bucket their key is for.
+        if self.action == Action::ReadSettings
+            && self.target.details.is_bucket_probe()
+            && scope.overlaps(path)
+        {
+            return Ok(());
+        }
         if !scope.covers(path) {
             return Err(Verdict::deny(Rule::Scope, AccessReason::OutsidePrefix));
         }
@@ -213,12 +220,12 @@ impl Decision<'_> {
     }
 
     fn by_object_acl(&self) -> Option<Rule> {
-        let (Action::Lookup | Action::Read, Subject::File(file)) =
-            (self.action, self.target.subject)
-        else {
-            return None;
+        let attrs = match (self.action, self.target.subject) {
+            (Action::Lookup | Action::Read, Subject::File(file)) => &file.attrs,
+            (Action::Read, Subject::Dir(..)) => self.target.details.marker?,
+            _ => return None,
         };
-        let public: PublicObject = file.attrs.extensions.get()?;
+        let public: PublicObject = attrs.extensions.get()?;
         let reads_for = self.principal.facts.reads_for;
         let applies = self.is_grantee_of(public.acl)
             && reads_for.is_none_or(|action| action == PolicyAction::GetObject)
@@ -229,21 +236,29 @@ impl Decision<'_> {
 
     fn by_bucket_acl(&self, bucket: &Bucket) -> Option<Rule> {
         let acl = bucket.acl().filter(|acl| self.is_grantee_of(*acl))?;
+        let Target {
+            subject, details, ..
+        } = self.target;
+        let may_write =
+            acl == CannedAcl::PublicReadWrite && bucket.depth < self.target.ancestors.count;
         let is_covered = match self.action {
-            // It shows neither the trash nor old versions.
-            _ if self.target.details.policy_action == Some(PolicyAction::ListBucketVersions) => {
+            // It shows neither the trash, old versions, uploads nor documents, and changes no ACL.
+            _ if details
+                .policy_action
+                .is_some_and(|it| it != PolicyAction::ListBucket) =>
+            {
                 false
             }
             Action::Lookup | Action::ListNames | Action::List => true,
-            Action::Read if self.is_for_listing() => true,
+            Action::Read | Action::ReadSettings if self.is_for_listing() => true,
             // A listing would show that the key is missing.
-            Action::Read => matches!(self.target.subject, Subject::Name),
-            Action::Create
-            | Action::Write
-            | Action::SetXattrs
-            | Action::SetTimes
-            | Action::Delete => {
-                acl == CannedAcl::PublicReadWrite && bucket.depth < self.target.ancestors.count
+            Action::Read => matches!(subject, Subject::Name),
+            Action::Create | Action::Write | Action::Delete => may_write,
+            Action::SetXattrs | Action::SetTimes => may_write,
+            // Existing content is not the caller's to publish, by an ACL or by its tags.
+            Action::SetTags | Action::Publish => may_write && matches!(subject, Subject::Name),
+            Action::ListParts | Action::AbortUpload => {
+                may_write && !matches!(subject, Subject::Upload(uid) if *uid != self.principal.uid)
             }
             _ => false,
         };

@@ -161,6 +161,12 @@ impl Facts {
         let value = (value.len() <= bytes_max).then(|| value.to_owned());
         self.headers.insert(name, value);
     }
+
+    /// Returns whether a read prepares a change, whose own decision tests its tags, lock and headers.
+    pub(crate) fn precedes_change(&self) -> bool {
+        self.reads_for
+            .is_some_and(|action| action.name().starts_with("s3:Put"))
+    }
 }
 
 /// A header or parameter of an HTTP request that is a condition key.

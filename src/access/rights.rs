@@ -60,7 +60,9 @@ impl Rights<'_> {
             A::Erase => self.erase(),
             A::SetTags | A::SetXattrs => self.set_xattrs(),
             A::SetTimes | A::SetPermissions => self.own_entry(Reason::NotOwner),
-            A::Publish if self.target.subject.is_dir() => self.own_entry(Reason::NotOwner),
+            A::Publish if matches!(self.target.subject, Subject::Dir(..)) => {
+                self.own_entry(Reason::NotOwner)
+            }
             A::Publish => self.read().and(self.set_xattrs()),
             A::SetRetention | A::SetLegalHold => self.be_custodian().or_else(|_| {
                 self.write_parent()?;
@@ -68,6 +70,10 @@ impl Rights<'_> {
             }),
             A::ReleaseLegalHold | A::BypassGovernance => self.be_custodian(),
             A::ListUploads | A::ListParts | A::AbortUpload => self.manage_upload(),
+            A::ReadSettings if self.target.details.is_bucket_probe() => {
+                let depth = self.depth() as u16;
+                self.on_entry(SEARCH, Reason::NoSearchPermission { depth })
+            }
             A::ReadSettings => match self.target.details.policy_action {
                 Some(PolicyAction::GetBucketPolicy) => self.own_entry(Reason::NotOwner),
                 _ => self.own_entry(Reason::NotOwner).or_else(|_| self.list()),

@@ -17,6 +17,12 @@ impl Scope {
     pub(crate) fn covers(&self, path: &str) -> bool {
         is_at_or_below(path, &self.prefix)
     }
+
+    /// Returns whether it covers anything at or below an absolute path.
+    pub(crate) fn overlaps(&self, path: &str) -> bool {
+        let rest = self.prefix.as_str().strip_prefix(path);
+        self.covers(path) || rest.is_some_and(|rest| rest.starts_with('/'))
+    }
 }
 
 /// Like [`DfsPath::is_at_or_below`], for the text of an absolute path.

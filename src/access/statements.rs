@@ -42,6 +42,12 @@ impl PolicyQuery<'_> {
             key
         };
         let mut values = details.values;
+        if self.principal.facts.precedes_change() {
+            values = Values {
+                existing_tags: values.existing_tags,
+                ..Values::CHECKED_ELSEWHERE
+            };
+        }
         let resource = if !named.is_on_objects() {
             if let Some(prefix) = values.prefix {
                 values.prefix = Some(self.bucket.split(prefix).1);
@@ -72,7 +78,7 @@ impl PolicyQuery<'_> {
             .facts
             .reads_for
             .filter(|stated| match action {
-                Action::Read | Action::ReadVersion => stated.is_on_objects(),
+                Action::Read | Action::ReadVersion | Action::ListParts => stated.is_on_objects(),
                 _ => false,
             });
         let named = details.policy_action.or(stated).or(action.in_policies())?;

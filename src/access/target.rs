@@ -4,7 +4,7 @@ use crate::bucket::Bucket;
 use crate::permissions::Permissions;
 use crate::policy::Values;
 use crate::settings::DirSettings;
-use dfs_core::types::{Ceilings, Extension, FileInfo, PolicyAction, Uid};
+use dfs_core::types::{Attrs, Ceilings, Extension, FileInfo, PolicyAction, Uid};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -159,6 +159,24 @@ pub struct Details<'a> {
     pub is_in_snapshot: bool,
     /// The path with its `.snap/NAME`, which is the one that the prefix of a key must cover.
     pub snapshot_path: Option<&'a str>,
+    /// The attributes of a directory that is read as the key with a final `/`, which may be public.
+    pub marker: Option<&'a Attrs>,
+}
+
+impl Details<'_> {
+    /// Returns whether a read of settings asks only what everyone who works in the bucket needs to know.
+    pub(crate) fn is_bucket_probe(&self) -> bool {
+        use PolicyAction as P;
+        matches!(
+            self.policy_action,
+            Some(
+                P::ListBucket
+                    | P::GetBucketLocation
+                    | P::GetBucketVersioning
+                    | P::GetBucketObjectLockConfiguration
+            )
+        )
+    }
 }
 
 /// The extension field of an entry for which [`Target::is_under_policy`] holds, so that only its shard

@@ -239,16 +239,6 @@ impl Client {
         }
     }
 
-    /// Like [`Client::with_access_key`], for requests that a bucket policy has allowed.
-    pub fn with_grant(&self, grant: &dfs_proto::BucketGrant, caller: &CallerInfo) -> Client {
-        Client {
-            rpc: self.rpc.for_key(&grant.text(), caller),
-            memory: Arc::new(self.memory.for_rate(caller.limits.bytes_per_second)),
-            embedded_bytes_max: self.embedded_bytes_max,
-            cancellation: None,
-        }
-    }
-
     /// Like [`Client::with_access_key`], for requests without a signature. No context changes their role.
     pub fn anonymous(&self) -> Client {
         Client {

@@ -231,7 +231,7 @@ pub use dfs_proto::{
     RangeMode, Rejection, Removal, StatTag, Target, Write, XattrChange,
 };
 pub use dfs_proto::{AdminStep, LifecycleInfo, LifecycleRecord, ScanPage, SettingKind};
-pub use dfs_proto::{BucketGrant, key_id};
+pub use dfs_proto::{BucketInfo, NewPublicAcl, key_id};
 pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope, NewKey};
 pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};
 pub use dfs_proto::{DirSnapshots, ScheduleInfo, SnapshotAttrs, SnapshotInfo, SnapshotStep};

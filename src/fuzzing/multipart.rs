@@ -37,6 +37,7 @@ pub(crate) fn ops() -> Vec<Op> {
         md5: [1; 16],
         precondition: Precondition::Supersede,
         xattrs: Xattrs::default(),
+        acl: None,
     };
     let complete = MultipartStep::Complete(completion, NewLock::default());
     let reserve = MultipartStep::ReservePart { reservation };

@@ -1,8 +1,9 @@
 //! The parsers and the evaluators of bucket policies and lifecycle rules.
 
 use dfs_access::lifecycle::{Configuration, Lifecycle, Stage, Subject};
-use dfs_core::types::{Uid, WallTime};
-use dfs_gateway_server::policy::{Action, Fact, Facts, Policy, Request, Resource, User, Verdict};
+use dfs_access::policy::{Allows, Effect, Fact, NamedUser, Policy, Request, Resource, Values};
+use dfs_access::{Facts, HeaderFact};
+use dfs_core::types::{PolicyAction, Uid, WallTime};
 
 /// Takes a key on the first line, and a policy after it. What is denied for a key must be denied
 /// for the tree around it.
@@ -12,39 +13,40 @@ pub(crate) fn bucket_policy(bytes: &[u8]) {
     let Ok(policy) = Policy::parse(document, "b") else {
         return;
     };
-    // With longer inputs, one of the evaluations may run out of steps.
-    let is_short = key.len() * document.len() < 20_000;
     let prefix = &key[..key.floor_char_boundary(key.len() / 2)];
-    for user in [
-        None,
-        Some(User {
-            name: "ann",
-            uid: Uid(7),
-        }),
-    ] {
-        let verdict = |action, resource| {
-            policy.evaluate(&Request {
+    let mut facts = Facts {
+        address: Some([10, 0, 0, 1].into()),
+        is_plaintext: true,
+        ..Facts::default()
+    };
+    facts.set_header(HeaderFact::MaxKeys, key);
+    let ann = NamedUser {
+        name: "ann",
+        uid: Uid(7),
+    };
+    for user in [None, Some(ann)] {
+        let effect = |action: PolicyAction, resource| {
+            let request = Request {
                 user,
-                action,
+                actions: action.into(),
                 resource,
-                address: [10, 0, 0, 1].into(),
-                is_tls: false,
                 now_seconds: 0,
-                facts: Facts {
+                facts: &facts,
+                values: Values {
                     prefix: Some(key),
-                    max_keys: Some(key),
                     request_tags: Fact::Known(key.as_bytes()),
-                    ..Facts::default()
+                    ..Values::default()
                 },
-            })
+            };
+            policy.evaluate(&request, Allows::All, &mut 0)
         };
-        assert_ne!(
-            verdict(Action::PutBucketPolicy, Resource::Bucket),
-            Verdict::Allow
+        assert!(effect(PolicyAction::PutBucketPolicy, Resource::Bucket) <= Effect::Undecided);
+        let of_tree = effect(
+            PolicyAction::GetObjectVersion,
+            Resource::EveryKeyBelow(prefix),
         );
-        let of_tree = verdict(Action::GetObjectVersion, Resource::Below(prefix));
-        if verdict(Action::GetObject, Resource::Object(key)) == Verdict::Deny && is_short {
-            assert_eq!(of_tree, Verdict::Deny);
+        if let Effect::Deny(_) = effect(PolicyAction::GetObject, Resource::Object(key)) {
+            assert!(of_tree < Effect::Undecided);
         }
     }
 }

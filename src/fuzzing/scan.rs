@@ -29,6 +29,10 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
             path: path("/b/f"),
             version: Some(VersionId::ETag(etag(1))),
         },
+        ClientRequest::Bucket {
+            path: path("/b"),
+            action: None,
+        },
         ClientRequest::Lifecycle { bucket: path("/b") },
         ClientRequest::Tags {
             path: path("/b/k"),
@@ -63,6 +67,7 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
             items: items.into(),
             next: Some(b"d0".into()),
         }),
+        ClientResponse::Bucket(dfs_proto::BucketInfo::default()),
         ClientResponse::Lifecycle(LifecycleInfo {
             bucket: file().attrs.id,
             rules: "{}".into(),

@@ -114,6 +114,7 @@ fn put_locked(mode: RetentionMode) -> Op {
             legal_hold: false,
         },
         imported_from: None,
+        acl: None,
     };
     on_key(ObjectStep::Put(object))
 }
@@ -130,6 +131,7 @@ pub(crate) fn inputs() -> Vec<Vec<u8>> {
             state,
             attr_changes: 0,
         },
+        VersionStep::SetAcl(None),
         VersionStep::SetXattr {
             name: "user.a".into(),
             value: Some("b".into()),

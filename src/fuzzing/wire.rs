@@ -177,7 +177,11 @@ fn headers() -> Vec<RequestHeader> {
             ms: 5,
             since: SHARD_INDEX,
         },
-        key: Some("=7,app/5,/s3/b".into()),
+        key: Some("app/5".into()),
+        context: dfs_proto::RequestContext {
+            role: dfs_proto::RequestedRole::Anonymous,
+            facts: Some(dfs_access::Facts::default()),
+        },
         holder: Some(holder),
         ..RequestHeader::for_shard(GroupId(2))
     };

@@ -251,7 +251,7 @@ impl Run<'_> {
         let put = |precondition, xattrs| {
             self.client
                 .objects()
-                .put_dir_marker(self.target, path, precondition, xattrs)
+                .put_dir_marker(self.target, path, precondition, xattrs, None)
         };
         let precondition = match found {
             Some(EntryInfo::Dir(dir)) if dir.origin() == Some(DirOrigin::Marker) => {

@@ -16,6 +16,7 @@ use crate::change::reply::{OpResult, Origin};
 use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::delegation::{DelegationRequest, DelegationResponse};
 use crate::read::access::{ACTIONS_MAX, AccessFor, AccessReport};
+use crate::read::bucket::BucketInfo;
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
@@ -38,8 +39,8 @@ use dfs_core::limits::{
 };
 use dfs_core::types::{
     Ack, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FeatureLevel, FileId, FileInfo,
-    FileVersion, GroupId, Inode, Name, NodeId, PinId, Policy, ShardIndex, ShardTime, VersionId,
-    WallTime, Xattrs,
+    FileVersion, GroupId, Inode, Name, NodeId, PinId, Policy, PolicyAction, ShardIndex, ShardTime,
+    VersionId, WallTime, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -283,6 +284,12 @@ pub enum ClientRequest {
         path: DfsPath,
         version: Option<VersionId>,
     },
+    /// Decides an action on a bucket as a whole, and returns what it reads. Linearizable.
+    Bucket {
+        path: DfsPath,
+        /// `None`: the documents that a gateway applies, which only an administrator may ask for.
+        action: Option<PolicyAction>,
+    },
 }
 
 /// The response to a [`ClientRequest`]. Any request may get `Failed`.
@@ -397,4 +404,5 @@ pub enum ClientResponse {
     /// The outboard of each range of a `GetRanges`. The raw bytes of all ranges follow, in order.
     Outboards(#[serde(deserialize_with = "codec::at_most::<_, _, RANGES_MAX>")] Vec<Bytes>),
     Access(AccessReport),
+    Bucket(BucketInfo),
 }

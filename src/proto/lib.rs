@@ -51,7 +51,6 @@ mod change;
 mod client;
 mod cluster;
 pub mod delegation;
-mod grant;
 pub mod key_id;
 mod peer;
 mod read;
@@ -109,7 +108,7 @@ pub use change::snapshot::{
     DirSnapshots, ScheduleInfo, ShardRootsPage, SnapshotAttrs, SnapshotInfo, SnapshotOp,
     SnapshotStep,
 };
-pub use change::version::{ExpiryState, NewLock, NewRetention, VersionStep};
+pub use change::version::{ExpiryState, NewLock, NewPublicAcl, NewRetention, VersionStep};
 pub use client::facts::{KeyAccess, RequestCost, RequestFacts, RequestPaths};
 pub use client::frame::{RequestContext, RequestHeader, RequestedRole};
 pub use client::kind::CallKind;
@@ -126,7 +125,6 @@ pub use cluster::view::{
     NodeState, RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
 };
 pub use dfs_access::KeyActions;
-pub use grant::BucketGrant;
 pub use peer::bulk::{
     BulkRequest, BulkResponse, GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences,
 };
@@ -138,6 +136,7 @@ pub use peer::{
 pub use read::access::{
     AccessFor, AccessReport, Decision, PublicAction, PublicActions, TagsWithheld,
 };
+pub use read::bucket::BucketInfo;
 pub use read::dir::{DirInfo, SettingKind, SubtreeTag};
 pub use read::filter::{Filter, Matcher, SizeTest};
 pub use read::find::{FindItem, FindPage, FindPosition, FindRequest};

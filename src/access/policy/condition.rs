@@ -226,7 +226,11 @@ impl Key {
         let known = |value: Option<&'a str>| Fact::Known(Vec::from_iter(value.map(Cow::from)));
         let text = |value: &dyn ToString| vec![Cow::from(value.to_string())];
         match self {
-            Key::Header(name) if name.describes_object() && values.skips_object_headers => {
+            Key::Header(name)
+                if name.describes_object()
+                    && values.skips_object_headers
+                    && !facts.headers.contains_key(name) =>
+            {
                 Fact::CheckedElsewhere
             }
             Key::Header(name) => match facts.headers.get(name) {

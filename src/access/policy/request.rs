@@ -102,7 +102,7 @@ pub struct Values<'a> {
     pub retention: Fact<(RetentionMode, Timestamp)>,
     /// The legal hold that the request sets or releases.
     pub legal_hold: Fact<bool>,
-    /// Another step of the operation checks the headers that describe the new object.
+    /// Another step of the operation checks the headers that describe the new object, unless this one has them.
     pub skips_object_headers: bool,
     /// Asks about the best request that a stranger can make: with any headers and parameters, with or
     /// without TLS, and from outside all small networks. If in doubt, that request is allowed.

@@ -150,19 +150,10 @@ impl<'a> Fs<'a> {
         self.read_path(path, level, request).await
     }
 
-    /// Returns the extended attributes of an entry, without the documents of a bucket, so that no
-    /// copy carries those. Fails like [`Fs::stat`].
+    /// Returns the extended attributes of an entry. Fails like [`Fs::stat`].
     pub async fn xattrs(self, path: &DfsPath, level: ReadLevel) -> Result<Xattrs> {
         let request = |path| call::Xattrs { path };
-        let mut xattrs = self.read_path(path, level, request).await?;
-        xattrs.0.retain(|name, _| !Xattrs::is_bucket_document(name));
-        Ok(xattrs)
-    }
-
-    /// Like a linearizable [`Fs::xattrs`], but an administrator also gets the documents of a bucket.
-    pub async fn xattrs_with_documents(self, path: &DfsPath) -> Result<Xattrs> {
-        let request = |path| call::Xattrs { path };
-        self.read_path(path, ReadLevel::Linearizable, request).await
+        self.read_path(path, level, request).await
     }
 
     /// Returns the directories from `/` down to `path` that set a field of the policy, each with

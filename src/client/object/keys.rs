@@ -4,12 +4,13 @@
 use crate::api::options::OpIds;
 use crate::client::Objects;
 use crate::rpc::change::ChangeRequest;
+use dfs_access::CannedAcl;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     DfsPath, ETag, Policy, Precondition, Replacement, VersionId, Versioning, Xattrs,
 };
 use dfs_proto::{
-    AttrChanges, Effect, ObjectOp, ObjectStep, Op, OpOutput, VersionStep, XattrChange,
+    AttrChanges, Effect, NewPublicAcl, ObjectOp, ObjectStep, Op, OpOutput, VersionStep, XattrChange,
 };
 
 /// The mode of the directory of all buckets: all users may create one, and remove only their own.
@@ -147,6 +148,7 @@ impl Objects<'_> {
         path: &DfsPath,
         precondition: Precondition,
         xattrs: Xattrs,
+        acl: Option<CannedAcl>,
     ) -> Result<()> {
         if !xattrs.is_within_limit() {
             let bytes = xattrs.bytes() as u64;
@@ -155,6 +157,7 @@ impl Objects<'_> {
         let step = ObjectStep::PutDirMarker {
             precondition,
             xattrs,
+            acl: acl.map(|acl| NewPublicAcl::new(acl, bucket)),
         };
         let op = ObjectOp::new(bucket, path, step);
         self.rpc.change_shared(op.into()).await.map(drop)

@@ -11,11 +11,12 @@ use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::pipeline::uploader::Uploader;
 use crate::upload::source::UploadSource;
 use bytes::Bytes;
+use dfs_access::CannedAcl;
 use dfs_core::error::Result;
 use dfs_core::types::{
     ChunkHash, DfsPath, ETag, ImportedFrom, Precondition, S3Checksum, UploadId, Xattrs,
 };
-use dfs_proto::{Data, NewLock, ObjectOp, ObjectStep, Op, OpOutput, PutObject};
+use dfs_proto::{Data, NewLock, NewPublicAcl, ObjectOp, ObjectStep, Op, OpOutput, PutObject};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
@@ -44,6 +45,8 @@ pub struct ObjectAttrs {
     pub checksum: Option<S3Checksum>,
     /// The retention and legal hold, which need Object Lock. An import takes none.
     pub lock: NewLock,
+    /// The public ACL, which only a gateway or an administrator may set. `None`: private.
+    pub acl: Option<CannedAcl>,
 }
 
 impl<'a> Objects<'a> {
@@ -188,6 +191,7 @@ impl ObjectTarget {
             checksum: attrs.checksum,
             lock: attrs.lock,
             imported_from: None,
+            acl: attrs.acl.map(|acl| NewPublicAcl::new(acl, &self.bucket)),
         }
     }
 

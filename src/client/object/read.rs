@@ -1,4 +1,4 @@
-//! Opens a version of a file, and streams ranges of it to the client of a gateway.
+//! The reads of a gateway: the documents of a bucket, and a version of a file as streams of its ranges.
 
 use crate::client::{Client, Objects};
 use crate::download::read_ahead::{READ_AHEAD_BYTES_DEFAULT, ReadAhead};
@@ -7,7 +7,9 @@ use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::{DfsPath, FileInfo, FileVersion, ReadLevel, VersionId, Xattrs};
+use dfs_core::types::{DfsPath, FileInfo, FileVersion, PolicyAction, ReadLevel, VersionId, Xattrs};
+use dfs_proto::BucketInfo;
+use dfs_proto::call::client as call;
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
@@ -30,6 +32,20 @@ pub struct Object {
 }
 
 impl<'a> Objects<'a> {
+    /// Has an action on a bucket decided, and returns the document that it reads, if any. With `None`, an
+    /// administrator gets those that gateways apply. Fails like [`Fs::stat`](crate::Fs::stat).
+    pub async fn bucket(
+        self,
+        bucket: &DfsPath,
+        action: Option<PolicyAction>,
+    ) -> Result<BucketInfo> {
+        let request = |path| call::Bucket { path, action };
+        self.client
+            .fs()
+            .read_path(bucket, ReadLevel::Linearizable, request)
+            .await
+    }
+
     /// Opens a version (`None`: the current one) of anything but a directory. That takes one request,
     /// which concurrent linearizable calls share, and which also returns inline content.
     ///

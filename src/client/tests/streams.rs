@@ -9,9 +9,11 @@ use crate::upload::pipeline::compose::PENDING_EXTENTS_MAX;
 use crate::{Cancellation, HandleOptions, Input};
 use crate::{GetOptions, MemoryPool, Object, ObjectAttrs, ObjectTarget, OpIds, PutOptions};
 use bytes::Bytes;
+use dfs_access::Facts;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{EMBEDDED_BYTES_MAX, KIB, MIB, PIN_TTL_MS};
 use dfs_core::types::{ChunkHash, ETag, Precondition, ReadLevel, S3Checksum, Xattrs};
+use dfs_proto::RequestContext;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -418,6 +420,27 @@ async fn concurrent_small_calls_share_requests_but_not_results() {
         let content = read(&object, 0..object.file().size).await.unwrap();
         assert_eq!(content, name.as_bytes());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_calls_with_equal_contexts_share_a_request() {
+    let cluster = TestCluster::one();
+    let client = &cluster.client(None).await;
+    put_body(client, "/d/f", body(b"0"), None).await.unwrap();
+    cluster.counts();
+    let opens = (0..40).map(|number| async move {
+        let facts = Facts {
+            address: Some([10, 0, 0, number % 4].into()),
+            ..Facts::default()
+        };
+        let context = RequestContext {
+            facts: Some(facts),
+            ..RequestContext::default()
+        };
+        open(&client.with_context(context), "/d/f").await.unwrap();
+    });
+    join_all(opens).await;
+    assert!((4..=8).contains(&calls(&cluster, "Resolve")));
 }
 
 #[tokio::test(start_paused = true)]

@@ -171,13 +171,6 @@ impl Fidelity {
     }
 }
 
-/// Removes the S3 grant `public-read` from the extended attributes for a copy. The grant is bound to
-/// the S3 ETag, so it would publish every copy that keeps that ETag.
-pub(crate) fn without_public_grant(mut xattrs: Xattrs) -> Xattrs {
-    xattrs.0.remove("user.s3.acl");
-    xattrs
-}
-
 /// Returns the extended attributes of a local entry, without following a link.
 pub(crate) fn local_xattrs(path: &Path) -> Result<Xattrs> {
     let is_link = true;

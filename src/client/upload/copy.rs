@@ -5,7 +5,7 @@ use crate::api::options::OpIds;
 use crate::client::{Client, Files};
 use crate::transfer::progress::NoProgress;
 use crate::transfer::report::PutReport;
-use crate::upload::attrs::{CopiedAttrs, without_public_grant};
+use crate::upload::attrs::CopiedAttrs;
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::pipeline::compose::Composer;
 use crate::upload::write::commit::PendingWrite;
@@ -191,7 +191,7 @@ impl Writer<'_> {
     ) -> Result<PendingWrite> {
         source.ensure_has_tags()?;
         let file = &source.file;
-        let xattrs = without_public_grant(source.xattrs.clone());
+        let xattrs = source.xattrs.clone();
         target.attrs = self.fidelity.of_remote(&file.attrs, file.kind(), xattrs);
         target.from = Some(source.path.clone());
         self.prepare_content(target, precondition, source).await
@@ -236,7 +236,7 @@ impl Writer<'_> {
                 Acls::of(&last).plain_mode(last.mode) & old_acls.plain_mode(old.file.attrs.mode);
             Acls::default().store_in(&mut last);
         }
-        let xattrs = without_public_grant(old.xattrs.clone());
+        let xattrs = old.xattrs.clone();
         let mut attrs = self.fidelity.of_remote(&last, old.file.kind(), xattrs);
         attrs.changes.set_acls(Acls::of(&last));
         if self.client.rpc.with_hello(|hello| hello.admin) {

@@ -16,14 +16,6 @@ const ENTRY_BYTES: usize = 128;
 pub struct Xattrs(pub BTreeMap<String, Bytes>);
 
 impl Xattrs {
-    /// Starts the names of the attributes that hold the documents of an S3 bucket.
-    pub const BUCKET_DOCUMENT_PREFIX: &str = "trusted.dfs.bucket.";
-
-    /// Returns whether an attribute is a bucket's document, which no copy carries or replaces.
-    pub fn is_bucket_document(name: &str) -> bool {
-        name.starts_with(Self::BUCKET_DOCUMENT_PREFIX)
-    }
-
     /// Returns the total length of all names and values.
     pub fn bytes(&self) -> usize {
         let lengths = self.0.iter().map(|(name, value)| name.len() + value.len());

@@ -1,57 +1,44 @@
-//! ACLs. Permission bits decide what users may do, so an ACL says only whether a request without a
-//! signature may read, and for a bucket, whether it may write.
+//! The canned ACLs in headers and XML. Permission bits and policies give users access, so an ACL says
+//! only what everyone may do. `None` stands for `private`.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
-use dfs_client::types::{DfsPath, Precondition, Uid, Xattrs};
-use dfs_client::{Code, Setting};
-use dfs_gateway_server::Key as AccessKey;
-use http::{HeaderMap, HeaderValue};
+use dfs_client::Setting;
+use dfs_client::access::CannedAcl;
+use dfs_client::types::{Uid, Xattrs};
+use http::HeaderMap;
 use s3s::{S3Result, dto, s3_error};
 
-use crate::access;
 use crate::context::{Context, Shared};
-use crate::error::{by_code, not_implemented, to_s3};
-use crate::public::{self, PUBLIC_READ, PUBLIC_READ_WRITE, Subject};
+use crate::error::not_implemented;
 
-/// The grantee of `public-read`.
+/// The grantee of `public-read` and `public-read-write`.
 const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
+/// The grantee of `authenticated-read`.
+const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
+/// The attribute in which a multipart upload keeps the header until it is completed.
+const UPLOAD_XATTR: &str = "user.s3.x-amz-acl";
 
-/// What a request without a signature may do.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Acl {
-    Private,
-    PublicRead,
-    /// Only for a bucket.
-    PublicReadWrite,
+/// Returns the ACL of this name.
+pub(crate) fn named(name: &[u8]) -> Option<CannedAcl> {
+    CannedAcl::named(str::from_utf8(name).ok()?)
 }
 
-impl Acl {
-    /// Returns the canned ACL of this name, if it is implemented.
-    pub(crate) fn named(name: &str) -> Option<Acl> {
-        match name {
-            "private" => Some(Acl::Private),
-            PUBLIC_READ => Some(Acl::PublicRead),
-            PUBLIC_READ_WRITE => Some(Acl::PublicReadWrite),
-            _ => None,
-        }
-    }
-
-    /// Returns a request's headers with this as its canned ACL, which is what a policy tests. The
-    /// guard has not seen an ACL in the body.
-    pub(crate) fn added_to(self, mut headers: HeaderMap) -> HeaderMap {
-        let name = match self {
-            Acl::Private => "private",
-            Acl::PublicRead => PUBLIC_READ,
-            Acl::PublicReadWrite => PUBLIC_READ_WRITE,
-        };
-        headers.insert("x-amz-acl", HeaderValue::from_static(name));
-        headers
-    }
+/// Returns the ACL that the headers of a write ask for.
+pub(crate) fn of_headers(headers: &HeaderMap) -> Option<CannedAcl> {
+    named(headers.get("x-amz-acl")?.as_bytes())
 }
 
-/// Fails with 403 unless an administrator has allowed changes without a signature.
+/// Stores an ACL among the attributes of a multipart upload.
+pub(crate) fn keep_in(acl: CannedAcl, xattrs: &mut Xattrs) {
+    xattrs.0.insert(UPLOAD_XATTR.to_owned(), acl.name().into());
+}
+
+/// Removes it from those attributes.
+pub(crate) fn take_from(xattrs: &mut Xattrs) -> Option<CannedAcl> {
+    named(&xattrs.0.remove(UPLOAD_XATTR)?)
+}
+
+/// Fails with 403 unless an administrator has allowed changes without a signature. A shard would deny
+/// them too, but could not name the setting.
 pub(crate) fn require_public_writes(shared: &Shared) -> S3Result<()> {
     if shared.gateway.node().is_enabled(Setting::S3PublicWrites) {
         return Ok(());
@@ -63,34 +50,12 @@ pub(crate) fn require_public_writes(shared: &Shared) -> S3Result<()> {
     ))
 }
 
-/// Returns the valid access key that has published a subject with these attributes, if one has. A
-/// grant of writes includes reads.
-pub(crate) async fn publisher(
-    shared: &Shared,
-    subject: &Subject,
-    xattrs: &Xattrs,
-) -> S3Result<Option<Arc<AccessKey>>> {
-    let Some(id) = public::claimed_key(xattrs) else {
-        return Ok(None);
-    };
-    match shared.gateway.key(id).await {
-        Ok(key) => {
-            let is_signed = |subject: &Subject| subject.is_signed(xattrs, key.secret());
-            let is_published = is_signed(subject) || is_signed(&subject.writable());
-            Ok(is_published.then_some(key))
-        }
-        Err(error) if matches!(error.code, Code::Denied | Code::NotFound | Code::Usage) => Ok(None),
-        Err(error) => Err(by_code(&error)),
-    }
-}
-
 /// Returns the owner and the grants of a bucket or object.
-pub(crate) async fn describe(
+pub(crate) fn describe(
     cx: &Context,
     uid: Uid,
-    subject: &Subject,
-    xattrs: &Xattrs,
-) -> S3Result<(dto::Owner, dto::Grants)> {
+    acl: Option<CannedAcl>,
+) -> (dto::Owner, dto::Grants) {
     let grant = |kind, permission, who: dto::Owner, uri: Option<&str>| dto::Grant {
         grantee: Some(dto::Grantee {
             display_name: who.display_name,
@@ -103,19 +68,14 @@ pub(crate) async fn describe(
     };
     let owner = cx.owner(uid);
     let mut grants = Vec::new();
-    for (subject, permission) in [
-        (subject, dto::Permission::READ),
-        (&subject.writable(), dto::Permission::WRITE),
-    ] {
-        if publisher(&cx.shared, subject, xattrs).await?.is_some() {
-            let who = dto::Owner::default();
-            grants.push(grant(dto::Type::GROUP, permission, who, Some(ALL_USERS)));
-        }
+    for &(permission, group) in group_grants(acl) {
+        let who = dto::Owner::default();
+        grants.push(grant(dto::Type::GROUP, permission, who, Some(group)));
     }
     let user = dto::Type::CANONICAL_USER;
     let all = dto::Permission::FULL_CONTROL;
     grants.push(grant(user, all, owner.clone(), None));
-    Ok((owner, grants))
+    (owner, grants)
 }
 
 /// Returns the ACL that PutBucketAcl or PutObjectAcl asks for.
@@ -123,56 +83,56 @@ pub(crate) fn requested(
     canned: Option<&str>,
     policy: Option<&dto::AccessControlPolicy>,
     owner: Uid,
-) -> S3Result<Acl> {
-    let acl = match (canned, policy) {
-        (Some(name), None) => Acl::named(name),
-        (None, Some(policy)) => of_document(policy, &owner.0.to_string()),
+) -> S3Result<Option<CannedAcl>> {
+    let mut all = [
+        None,
+        Some(CannedAcl::PublicRead),
+        Some(CannedAcl::PublicReadWrite),
+        Some(CannedAcl::AuthenticatedRead),
+    ]
+    .into_iter();
+    let found = match (canned, policy) {
+        (Some(name), None) => all.find(|acl| acl.map_or("private", CannedAcl::name) == name),
+        (None, Some(policy)) => {
+            let grants = group_grants_in(policy, &owner.0.to_string());
+            all.find(|acl| grants.as_deref() == Some(group_grants(*acl)))
+        }
         _ => None,
     };
-    let others = "ACLs other than private, public-read and public-read-write (`dfs chmod` gives users access)";
-    acl.ok_or_else(|| not_implemented(others))
+    found.ok_or_else(|| {
+        not_implemented("this ACL (a bucket policy or `dfs acl set` gives users access)")
+    })
 }
 
-/// Recognises the documents of [`describe`], with their grants in any order. `None`: the document
-/// names another owner, or grants more or less.
-fn of_document(policy: &dto::AccessControlPolicy, owner: &str) -> Option<Acl> {
+/// Returns the permissions of an ACL with their groups, in sorted order.
+fn group_grants(acl: Option<CannedAcl>) -> &'static [(&'static str, &'static str)] {
+    use dto::Permission as P;
+    match acl {
+        None => &[],
+        Some(CannedAcl::PublicRead) => &[(P::READ, ALL_USERS)],
+        Some(CannedAcl::PublicReadWrite) => &[(P::READ, ALL_USERS), (P::WRITE, ALL_USERS)],
+        Some(CannedAcl::AuthenticatedRead) => &[(P::READ, AUTHENTICATED_USERS)],
+    }
+}
+
+/// Like [`group_grants`], for a document. `None`: it names another user, or gives the owner less.
+fn group_grants_in<'a>(
+    policy: &'a dto::AccessControlPolicy,
+    owner: &str,
+) -> Option<Vec<(&'a str, &'a str)>> {
     let mut has_owner = false;
-    let mut is_public = false;
-    let mut is_writable = false;
+    let mut grants = Vec::new();
     for grant in policy.grants.as_ref()? {
         let grantee = grant.grantee.as_ref()?;
         let permission = grant.permission.as_ref()?.as_str();
         match (permission, grantee.id.as_deref(), grantee.uri.as_deref()) {
             (dto::Permission::FULL_CONTROL, Some(id), None) if id == owner => has_owner = true,
-            (dto::Permission::READ, None, Some(ALL_USERS)) => is_public = true,
-            (dto::Permission::WRITE, None, Some(ALL_USERS)) => is_writable = true,
+            (_, None, Some(group)) => grants.push((permission, group)),
             _ => return None,
         }
     }
-    let acl = match (is_public, is_writable) {
-        (false, false) => Acl::Private,
-        (true, false) => Acl::PublicRead,
-        (true, true) => Acl::PublicReadWrite,
-        (false, true) => return None,
-    };
+    grants.sort_unstable();
+    grants.dedup();
     let named = policy.owner.as_ref().and_then(|it| it.id.as_deref());
-    (has_owner && named.is_none_or(|id| id == owner)).then_some(acl)
-}
-
-/// Replaces the ACL of a bucket.
-pub(crate) async fn set_on_bucket(cx: &Context, bucket: &DfsPath, acl: Acl) -> S3Result<()> {
-    let id = cx.bucket_dir(bucket).await?.attrs.id;
-    if acl != Acl::Private {
-        access::require_public_acls(cx, bucket).await?;
-    }
-    let value = match acl {
-        Acl::Private => Bytes::new(),
-        Acl::PublicRead => cx.sign(&Subject::bucket(id)),
-        Acl::PublicReadWrite => {
-            require_public_writes(&cx.shared)?;
-            cx.sign(&Subject::bucket(id).writable())
-        }
-    };
-    let stored = cx.set_xattr(bucket, Precondition::Is(id), public::XATTR, value);
-    stored.await.map_err(|error| to_s3(error, bucket))
+    (has_owner && named.is_none_or(|id| id == owner)).then_some(grants)
 }

@@ -1,25 +1,28 @@
-//! What every operation is given: a client that acts for the request's access key, and the directory
-//! that holds the buckets.
+//! What every operation is given: a client that acts for the request's caller, and the directory
+//! that holds the buckets. The shards decide each call of that client.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dfs_client::access::lifecycle::Lifecycle;
-use dfs_client::types::{self, DfsPath, Kind, Precondition, ReadLevel, Uid, VersionId, Versioning};
-use dfs_client::{
-    AttrChanges, Client, DirInfo, EntryInfo, Fs, Object, Objects, Op, OpIds, Reason, VersionStep,
-    VersioningReason, XattrChange,
+use dfs_client::access::{Action, CannedAcl, Facts, HeaderFact};
+use dfs_client::types::{
+    self, DfsPath, Kind, PolicyAction, Precondition, ReadLevel, Uid, VersionId, Versioning,
 };
-use dfs_gateway_server::{Gateway, Key as AccessKey, Peer};
+use dfs_client::{
+    AccessFor, AttrChanges, BucketInfo, Client, Code, DirInfo, EntryInfo, Fs, Object, Objects, Op,
+    OpIds, Reason, VersionStep, VersioningReason, XattrChange,
+};
+use dfs_gateway_server::bucket::BucketConfig;
+use dfs_gateway_server::{Gateway, Key as AccessKey, Peer, error_for_caller};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, S3Result, dto, s3_error};
 
 use crate::error::{
     by_code, no_such_bucket, not_implemented, of_versioning, printable, to_s3, with_header,
 };
-use crate::headers::{etag, metadata, tags};
+use crate::headers::{etag, metadata};
 use crate::key::Key;
-use crate::public::{self, Subject};
 
 /// S3 promises that a read sees every write that was acknowledged before it.
 pub(crate) const LEVEL: ReadLevel = ReadLevel::Linearizable;
@@ -29,6 +32,19 @@ pub(crate) struct Shared {
     pub(crate) gateway: Gateway,
     /// The directory that holds the buckets.
     pub(crate) directory: DfsPath,
+}
+
+impl Shared {
+    /// Returns the documents that the gateway applies itself. An error has lost the message of the
+    /// node's own client, which may name nodes and paths.
+    pub(crate) async fn config(&self, bucket: &DfsPath) -> S3Result<Arc<BucketConfig>> {
+        let config = self.gateway.buckets().config(bucket).await;
+        config.map_err(|error| {
+            let code = error_for_caller(error).code;
+            let bare = dfs_client::Error::new(code, "the bucket cannot be read now");
+            by_code(&bare.hint("try again, or see `dfs status`"))
+        })
+    }
 }
 
 /// Returns the error for a request without a signature that may not be served.
@@ -58,35 +74,97 @@ pub(crate) struct Marker {
 /// An admitted request.
 #[derive(Clone)]
 pub(crate) struct Context {
-    /// Acts for the request: `own_key`, or what the bucket's policy has granted.
-    pub(crate) access_key: Arc<AccessKey>,
-    /// The client of `access_key`. [`Context::act_as`] changes both.
+    /// `None`: the request has no signature.
+    pub(crate) access_key: Option<Arc<AccessKey>>,
+    /// Acts for the caller, with the facts of the request.
     pub(crate) client: Client,
-    /// Has signed the request or the public ACL; `None`: the policy has admitted an anonymous caller.
-    pub(crate) own_key: Option<Arc<AccessKey>>,
-    /// The object whose tags the policy has tested, and those tags.
-    pub(crate) checked_tags: Option<(DfsPath, Bytes)>,
-    /// The request has no signature, and reads what `access_key` has published.
-    pub(crate) is_anonymous: bool,
-    /// The rules of the request's bucket. Only the context that the guard has made has them.
+    /// The operation's name in policies. It reveals no more of what it reads than this action does.
+    pub(crate) action: PolicyAction,
+    /// The rules of the request's bucket.
     pub(crate) lifecycle: Option<Arc<Lifecycle>>,
     pub(crate) peer: Peer,
     pub(crate) shared: Arc<Shared>,
 }
 
 impl Context {
-    /// Continues with the permissions of another key.
-    pub(crate) fn act_as(&mut self, key: Arc<AccessKey>) {
-        self.client = key.client(&self.peer);
-        self.access_key = key;
+    /// Returns the client for reads on behalf of the operation's action. It must send no change.
+    pub(crate) fn reader(&self, version: Option<VersionId>) -> Client {
+        match version.map_or(self.action, |_| self.action.on_version()) {
+            PolicyAction::GetObject => self.client.clone(),
+            action => self.client_with(|facts| facts.reads_for = Some(action)),
+        }
     }
 
-    /// Returns the namespace calls, which act for the request's access key.
+    /// Returns the context of a GetObject by the same caller, such as for the source of a copy.
+    pub(crate) fn as_get_object(&self) -> Context {
+        let is_general = |name| matches!(name, HeaderFact::Referer | HeaderFact::UserAgent);
+        Context {
+            client: self.client_with(|facts| facts.headers.retain(|name, _| is_general(*name))),
+            action: PolicyAction::GetObject,
+            ..self.clone()
+        }
+    }
+
+    /// Lets policies test an ACL that was not in the request's headers; `None`: private.
+    pub(crate) fn with_acl(&self, acl: Option<CannedAcl>) -> Context {
+        let name = acl.map_or("private", CannedAcl::name);
+        Context {
+            client: self.client_with(|facts| facts.set_header(HeaderFact::Acl, name)),
+            ..self.clone()
+        }
+    }
+
+    fn client_with(&self, edit: impl FnOnce(&mut Facts)) -> Client {
+        let mut context = self.client.context();
+        edit(context.facts.get_or_insert_default());
+        self.client.with_context(context)
+    }
+
+    /// Asks the shard whether actions could be allowed, in order to fail early. A change is decided
+    /// again. `Create` stands for `Write` if the object exists.
+    pub(crate) async fn precheck(&self, key: &Key, actions: &[Action]) -> S3Result<()> {
+        let mut actions = actions.to_vec();
+        if actions.contains(&Action::Create) {
+            actions.push(Action::Write);
+        }
+        let reader = self.reader(None);
+        let report = reader
+            .fs()
+            .access(&key.path, &actions, AccessFor::Caller)
+            .await;
+        let mut report = report.map_err(|error| key.error(error))?;
+        let unneeded = match report.kind {
+            Some(Kind::File) => Action::Create,
+            _ => Action::Write,
+        };
+        report.decisions.retain(|it| it.action != unneeded);
+        report
+            .ensure_allowed(&key.path)
+            .map_err(|error| key.error(error))
+    }
+
+    /// Returns the access key, for an operation that needs a signature.
+    pub(crate) fn signer(&self) -> S3Result<&AccessKey> {
+        self.access_key.as_deref().ok_or_else(not_public)
+    }
+
+    /// Returns the context that reads the source of a copy, with its key and version.
+    pub(crate) async fn source(
+        &self,
+        headers: &HeaderMap,
+    ) -> S3Result<(Context, Key, Option<VersionId>)> {
+        let (bucket, key, version) = copy_source(headers)?;
+        let reader = self.as_get_object();
+        let key = reader.existing_key(&bucket, &key).await?;
+        Ok((reader, key, version))
+    }
+
+    /// Returns the namespace calls, which act for the caller.
     pub(crate) fn fs(&self) -> Fs<'_> {
         self.client.fs()
     }
 
-    /// Returns the object calls, which act for the request's access key.
+    /// Returns the object calls, which act for the caller.
     pub(crate) fn objects(&self) -> Objects<'_> {
         self.client.objects()
     }
@@ -125,9 +203,9 @@ impl Context {
 
     /// Describes a user. Only the caller's own name is known without another request.
     pub(crate) fn owner(&self, uid: Uid) -> dto::Owner {
-        let caller = self.access_key.caller();
+        let caller = self.access_key.as_deref().map(AccessKey::caller);
         let id = uid.0.to_string();
-        let name = if uid == caller.uid { &caller.user } else { &id };
+        let name = caller.filter(|it| it.uid == uid).map_or(&id, |it| &it.user);
         dto::Owner {
             display_name: Some(name.clone()),
             id: Some(id),
@@ -139,14 +217,15 @@ impl Context {
         let opened = self.open_key(key, version).await;
         // A read does not say which part of a path is missing.
         if matches!(&opened, Err(error) if *error.code() == S3ErrorCode::NoSuchKey) {
-            self.stat_bucket(&key.bucket).await?;
+            self.explain_missing(&key.bucket).await?;
         }
         opened
     }
 
     /// Like [`Context::open`], but without a request for the bucket: a missing bucket is `NoSuchKey` too.
     pub(crate) async fn open_key(&self, key: &Key, version: Option<VersionId>) -> S3Result<Object> {
-        let object = match self.objects().open_version(&key.path, version).await {
+        let reader = self.reader(version);
+        let object = match reader.objects().open_version(&key.path, version).await {
             Ok(object) => object,
             // Boxed, because few requests get here.
             Err(error) => return Err(Box::pin(self.read_error(key, version, error)).await),
@@ -154,8 +233,6 @@ impl Context {
         if object.file().kind() != Kind::File {
             return Err(key.not_found());
         }
-        self.require_published(|| etag::of(object.file()), object.xattrs())?;
-        self.require_checked_tags(key, object.xattrs())?;
         Ok(object)
     }
 
@@ -186,15 +263,13 @@ impl Context {
         let error = key.read_error(error);
         let may_be_marker = match error.code() {
             S3ErrorCode::MethodNotAllowed => true,
-            S3ErrorCode::NoSuchKey if version.is_none() && !self.is_anonymous => {
-                self.is_versioned(&key.bucket).await
-            }
+            S3ErrorCode::NoSuchKey if version.is_none() => self.is_versioned(&key.bucket).await,
             _ => return error,
         };
         let mut marker = None;
         if may_be_marker {
             let found = self
-                .client
+                .reader(version)
                 .versioning()
                 .stat(&key.path, version, LEVEL)
                 .await;
@@ -233,7 +308,7 @@ impl Context {
     }
 
     /// Returns the versioning of a bucket, also for an access key that is limited to a path below it.
-    /// It checks no permission.
+    /// A shard must have allowed the request already.
     pub(crate) async fn versioning(&self, bucket: &DfsPath) -> S3Result<Option<Versioning>> {
         let state = self
             .shared
@@ -245,9 +320,8 @@ impl Context {
         state.map_err(|error| to_s3(error, bucket))
     }
 
-    /// Fails with 400 unless a bucket has Object Lock.
+    /// Fails with 400 unless a bucket has Object Lock. A shard must have allowed the request already.
     pub(crate) async fn require_object_lock(&self, bucket: &DfsPath) -> S3Result<()> {
-        self.stat_bucket(bucket).await?;
         match self.versioning(bucket).await? {
             Some(Versioning::Locked(_)) => Ok(()),
             _ => Err(of_versioning(VersioningReason::NoObjectLock, bucket)),
@@ -268,49 +342,33 @@ impl Context {
             .map(drop)
     }
 
-    /// Fails if a request without a signature has opened something that is not public. The guard
-    /// may have seen another version.
-    fn require_published(
-        &self,
-        etag: impl Fn() -> dto::ETag,
-        xattrs: &types::Xattrs,
-    ) -> S3Result<()> {
-        let secret = self.access_key.secret();
-        if self.is_anonymous && !Subject::object(&etag()).is_signed(xattrs, secret) {
-            return Err(not_public());
-        }
-        Ok(())
-    }
-
-    /// Fails with 503 if an object no longer has the tags that the policy has tested.
-    fn require_checked_tags(&self, key: &Key, xattrs: &types::Xattrs) -> S3Result<()> {
-        match &self.checked_tags {
-            Some((path, checked)) if *path == key.path && *checked != tags::encoded(xattrs) => {
-                let error = dfs_client::Error::unavailable("the object has just changed");
-                Err(by_code(&error.hint("try again")))
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Reads a key that ends in `/`. It has no versions, so any id but `null` is `NoSuchKey`.
     pub(crate) async fn open_marker(
         &self,
         key: &Key,
         version: Option<VersionId>,
     ) -> S3Result<Marker> {
-        let attrs = self
-            .marker_attrs(key)
-            .await?
-            .filter(|_| etag::is_null_or_absent(version));
+        let text = format!("{}/", key.relative_path());
+        let mut listed = self.objects().stat_dir_marker(&key.bucket, &text).await;
+        match listed {
+            Ok(None) => return Err(key.not_found()),
+            Err(error) if error.code != Code::Denied => return Err(key.error(error)),
+            _ => {}
+        }
+        self.precheck(key, &[Action::Read]).await?;
+        if listed.is_err() {
+            // The caller may read the key, but only a listing tells it from an implicit directory.
+            let node = self.shared.gateway.node_client();
+            listed = node.objects().stat_dir_marker(&key.bucket, &text).await;
+        }
+        let attrs = listed.map_err(|error| key.error(error))?;
+        let attrs = attrs.filter(|_| etag::is_null_or_absent(version));
         let attrs = attrs.ok_or_else(|| key.not_found())?;
         let xattrs = match attrs.xattrs {
-            Some(_) => self.fs().xattrs(&key.path, LEVEL).await,
+            Some(_) => self.reader(version).fs().xattrs(&key.path, LEVEL).await,
             None => Ok(types::Xattrs::default()),
         };
         let xattrs = xattrs.map_err(|error| key.read_error(error))?;
-        self.require_published(etag::of_marker, &xattrs)?;
-        self.require_checked_tags(key, &xattrs)?;
         Ok(Marker { attrs, xattrs })
     }
 
@@ -320,40 +378,12 @@ impl Context {
         key: &Key,
         precondition: Precondition,
         mut xattrs: types::Xattrs,
-        is_public: bool,
+        acl: Option<CannedAcl>,
     ) -> dfs_client::Result<()> {
         metadata::retain_for_marker(&mut xattrs);
-        if is_public {
-            let value = self.sign(&Subject::object(&etag::of_marker()));
-            xattrs.0.insert(public::XATTR.to_owned(), value);
-        }
         self.objects()
-            .put_dir_marker(&key.bucket, &key.path, precondition, xattrs)
+            .put_dir_marker(&key.bucket, &key.path, precondition, xattrs, acl)
             .await
-    }
-
-    /// Returns when a key that ends in `/` was created, if it exists.
-    pub(crate) async fn marker(&self, key: &Key) -> S3Result<Option<dto::Timestamp>> {
-        let attrs = self.marker_attrs(key).await?;
-        Ok(attrs.map(|attrs| etag::time(attrs.created)))
-    }
-
-    /// Returns the attributes of a key that ends in `/`, if it exists.
-    async fn marker_attrs(&self, key: &Key) -> S3Result<Option<types::Attrs>> {
-        let text = format!("{}/", key.relative_path());
-        let found = self.objects().stat_dir_marker(&key.bucket, &text).await;
-        found.map_err(|error| key.error(error))
-    }
-
-    /// Returns the attribute that publishes a subject in the name of the request's key.
-    pub(crate) fn sign(&self, subject: &Subject) -> Bytes {
-        subject.sign(self.access_key.id(), self.access_key.secret())
-    }
-
-    /// Adds the ACL `public-read` to the attributes of an object with this content.
-    pub(crate) fn publish(&self, xattrs: &mut types::Xattrs, content: types::S3Checksum) {
-        let value = self.sign(&Subject::object(&etag::of_checksum(content)));
-        xattrs.0.insert(public::XATTR.to_owned(), value);
     }
 
     /// Sets an attribute of a bucket or object. An empty value removes it, if it is there.
@@ -385,29 +415,27 @@ impl Context {
         }
     }
 
-    /// Fails unless the bucket exists and the caller may use it.
-    pub(crate) async fn require_bucket(&self, bucket: &DfsPath) -> S3Result<()> {
-        self.usable_bucket(bucket).await.map(drop)
+    /// Has the operation's action on a bucket decided, and returns what it may learn.
+    pub(crate) async fn read_bucket(&self, bucket: &DfsPath) -> S3Result<BucketInfo> {
+        let info = self.objects().bucket(bucket, Some(self.action)).await;
+        info.map_err(|error| to_s3(error, bucket))
     }
 
-    /// Like [`Context::stat_bucket`], but fails if the caller may not read the bucket.
-    pub(crate) async fn usable_bucket(&self, bucket: &DfsPath) -> S3Result<Option<DirInfo>> {
-        match self.stat_bucket(bucket).await? {
-            Some(dir) if !dir.is_readable() => Err(s3_error!(
-                AccessDenied,
-                "{bucket}: you may not read this bucket; ask its owner"
-            )),
-            dir => Ok(dir),
+    /// Fails if something was not found because its bucket is missing, and the caller may know.
+    pub(crate) async fn explain_missing(&self, bucket: &DfsPath) -> S3Result<()> {
+        match self.stat_bucket(bucket).await {
+            Err(error) if *error.code() != S3ErrorCode::AccessDenied => Err(error),
+            _ => Ok(()),
         }
     }
 
     /// Returns the directory of a bucket. `None`: it exists, but the access key is limited to a path
     /// below it.
     pub(crate) async fn stat_bucket(&self, bucket: &DfsPath) -> S3Result<Option<DirInfo>> {
-        let scope = &self.access_key.scope().prefix;
-        if scope == bucket || !scope.is_at_or_below(bucket) {
+        let scope = self.access_key.as_ref().map(|key| &key.scope().prefix);
+        let Some(scope) = scope.filter(|it| *it != bucket && it.is_at_or_below(bucket)) else {
             return stat_dir(self.fs(), bucket).await.map(Some);
-        }
+        };
         let Err(error) = self.fs().stat_without_ranges(scope).await else {
             return Ok(None);
         };
@@ -429,17 +457,6 @@ impl Context {
         }
         let node = self.shared.gateway.node_client();
         Ok(stat_dir(node.fs(), bucket).await?.attrs.uid)
-    }
-
-    /// Like [`Context::stat_bucket`], for a caller that needs the attributes.
-    pub(crate) async fn bucket_dir(&self, bucket: &DfsPath) -> S3Result<DirInfo> {
-        match self.stat_bucket(bucket).await? {
-            Some(dir) if dir.is_readable() => Ok(dir),
-            _ => Err(s3_error!(
-                AccessDenied,
-                "{bucket}: this access key may not read the whole bucket; use another key"
-            )),
-        }
     }
 }
 

@@ -18,8 +18,10 @@ async fn run<I, T, F: Future<Output = S3Result<T>>>(
     operation: impl FnOnce(Context, S3Request<I>) -> F,
 ) -> S3Result<T> {
     let extensions = &mut request.extensions;
-    let (Some(cx), Some(exchange)) = (extensions.remove(), extensions.remove::<Arc<Exchange>>())
-    else {
+    let (Some(cx), Some(exchange)) = (
+        extensions.remove::<Context>(),
+        extensions.remove::<Arc<Exchange>>(),
+    ) else {
         return Err(s3_error!(
             InternalError,
             "the request has not passed the guard"
@@ -30,7 +32,11 @@ async fn run<I, T, F: Future<Output = S3Result<T>>>(
         guard::require_known_elements(name, &exchange.take_copy())?;
     }
     Verified::restore(&mut request);
+    let is_anonymous = cx.access_key.is_none();
     operation(cx, request).await.map_err(|mut error| {
+        if is_anonymous {
+            error = guard::conceal(error);
+        }
         error.set_request_id(exchange.id.as_str());
         error
     })

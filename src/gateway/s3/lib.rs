@@ -11,18 +11,15 @@
 //! | `handlers` | leads from each S3 operation to its function |
 //! | `guard/` | rejects what is not implemented or not signed, bounds what s3s buffers, and reads forms |
 //! | `bucket/`, `object/`, `list`, `multipart/` | the operations |
-//! | `acl` | the ACLs `private`, `public-read` and `public-read-write` |
-//! | `access` | applies the bucket's policy and public access block |
+//! | `acl` | the canned ACLs in headers and XML |
 //! | `expiration` | the headers that announce what lifecycle rules will do |
-//! | `context` | the access key of a request, and the paths that its names refer to |
+//! | `context` | the caller of a request, and the paths that its names refer to |
 //! | `body` | a request body that verifies its length and checksums |
-//! | `public` | `public-read` as an extended attribute |
 //! | `headers/` | metadata, tags, locks, conditions, ETags and checksums |
 //! | `key`, `error` | keys as paths; the errors of dfs as those of S3 |
 
 #![warn(missing_docs)]
 
-mod access;
 mod acl;
 mod body;
 mod bucket;
@@ -36,7 +33,6 @@ mod key;
 mod list;
 mod multipart;
 mod object;
-mod public;
 mod service;
 
 pub use guard::fuzz_request;

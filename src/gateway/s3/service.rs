@@ -11,7 +11,6 @@ use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{HttpRequest, HttpResponse, S3Error, S3ErrorCode, S3Result, s3_error};
 
-use crate::access;
 use crate::body::Payload;
 use crate::context::Shared;
 use crate::error::{custom, unencodable};
@@ -132,7 +131,7 @@ impl Service {
             && let Some(path) = self.domains.path_of(request)
             && let Some(Ok(bucket)) = path.get_bucket_name().map(|name| buckets.path(name))
         {
-            let config = access::config(&self.shared, &bucket).await?;
+            let config = self.shared.config(&bucket).await?;
             if let Some(cors) = &config.cors {
                 return Ok(cors.decide(request.method(), request.headers()));
             }

@@ -4,10 +4,11 @@ use crate::bucket::Buckets;
 use crate::key::Key;
 use crate::local_node::{LocalNode, error_for_caller};
 use crate::metrics::Metrics;
+use crate::peer::Peer;
 use crate::request_memory::RequestMemory;
 use crate::work::Credential;
-use dfs_client::types::{DfsPath, Gid, SecretKey, Uid, WallTime};
-use dfs_client::{BucketGrant, CallerInfo, Client, Code, Env, Error, KeyInfo, Result, key_id};
+use dfs_client::types::{DfsPath, SecretKey};
+use dfs_client::{Client, Code, Env, Error, Result};
 use quick_cache::sync::Cache;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -25,8 +26,7 @@ struct Shared {
     node: Arc<dyn LocalNode>,
     client: Client,
     keys: Cache<String, Arc<Key>>,
-    /// By the text of the grant.
-    grants: Cache<String, Arc<Key>>,
+    anonymous: Client,
     buckets: Buckets,
     request_memory: RequestMemory,
     metrics: Metrics,
@@ -45,8 +45,8 @@ impl Gateway {
     ) -> Gateway {
         let share = client.memory().add_share("request", request_bytes);
         Gateway(Arc::new(Shared {
-            buckets: Buckets::new(env.clone(), node.clone(), client.clone(), bucket_directory),
-            grants: Cache::new(CACHED_KEYS_MAX),
+            buckets: Buckets::new(env.clone(), client.clone(), bucket_directory),
+            anonymous: client.anonymous(),
             env,
             node,
             client,
@@ -77,8 +77,8 @@ impl Gateway {
         &*self.0.node
     }
 
-    /// Returns the node's own client, which has an administrator's rights. Nothing that it
-    /// reads from a path that a request names may reach the response.
+    /// Returns the node's own client, to which no rule applies. What it reads may reach a response only
+    /// after a shard has allowed the caller's own request for it.
     pub fn node_client(&self) -> &Client {
         &self.0.client
     }
@@ -106,65 +106,21 @@ impl Gateway {
         let key = Arc::new(Key {
             client: self.0.client.with_access_key(&info.id, &caller),
             request_memory: self.0.request_memory.of_user(caller.uid.0),
-            credential: Some(Arc::new(Credential {
+            credential: Arc::new(Credential {
                 node: self.0.node.clone(),
                 id: id.to_owned(),
                 secret,
-            })),
+            }),
             info,
             caller,
-            is_grant: false,
         });
         self.0.keys.insert(id.to_owned(), key.clone());
         Ok(key)
     }
 
-    /// Returns what acts for a key, or for an anonymous caller, in an action that a bucket's
-    /// policy has allowed. It keeps the key's id and secret. `None`: the key is limited to another path.
-    pub fn grant(&self, key: Option<&Key>, bucket: &DfsPath, owner: Uid) -> Option<Arc<Key>> {
-        let grant = BucketGrant {
-            owner,
-            key: key.map(|key| key_id::reference(key.id(), key.info.created)),
-            bucket: bucket.clone(),
-        };
-        let text = grant.text();
-        let limits = key.map(|key| key.caller.limits).unwrap_or_default();
-        if let Some(cached) = self
-            .0
-            .grants
-            .get(&text)
-            .filter(|it| it.caller.limits == limits)
-        {
-            return Some(cached);
-        }
-        let info = KeyInfo {
-            id: key.map_or("", Key::id).to_owned(),
-            user: owner.0.to_string(),
-            scope: grant.scope(key.map(Key::scope))?,
-            created: WallTime(0),
-        };
-        // The node that serves a request looks up the owner's groups.
-        let caller = CallerInfo {
-            user: info.user.clone(),
-            uid: owner,
-            group: String::new(),
-            gid: Gid(u32::MAX),
-            groups: Vec::new(),
-            admin: false,
-            limits,
-            key: Some(info.clone()),
-        };
-        let payer = key.map_or(owner, |key| key.caller.uid);
-        let granted = Arc::new(Key {
-            client: self.0.client.with_grant(&grant, &caller),
-            request_memory: self.0.request_memory.of_user(payer.0),
-            credential: key.and_then(|key| key.credential.clone()),
-            info,
-            caller,
-            is_grant: true,
-        });
-        self.0.grants.insert(text, granted.clone());
-        Some(granted)
+    /// Like [`Key::client`], for a request without a signature.
+    pub fn anonymous_client(&self, peer: &Peer) -> Client {
+        self.0.anonymous.with_cancellation(peer.cancellation())
     }
 
     /// Finds an access key and compares its secret, in constant time.

@@ -10,34 +10,28 @@ use std::sync::Arc;
 /// A valid access key.
 pub struct Key {
     pub(crate) client: Client,
-    /// `None`: a grant to an anonymous caller.
-    pub(crate) credential: Option<Arc<Credential>>,
+    pub(crate) credential: Arc<Credential>,
     pub(crate) info: KeyInfo,
     pub(crate) caller: CallerInfo,
     pub(crate) request_memory: MemoryShare,
-    pub(crate) is_grant: bool,
 }
 
 impl Key {
     /// Returns the client that acts for this key in the request of `peer`. Its long work is cancelled
     /// once the peer or the key has gone.
     pub fn client(&self, peer: &Peer) -> Client {
-        if let Some(credential) = &self.credential {
-            peer.work.credential.get_or_init(|| credential.clone());
-        }
+        peer.work.credential.get_or_init(|| self.credential.clone());
         self.client.with_cancellation(peer.cancellation())
     }
 
     /// Returns the secret, which must never be logged.
     pub fn secret(&self) -> &str {
-        self.credential.as_ref().map_or("", |it| it.secret.expose())
+        self.credential.secret.expose()
     }
 
     /// Compares in constant time.
     pub(crate) fn has_secret(&self, secret: &SecretKey) -> bool {
-        self.credential
-            .as_ref()
-            .is_some_and(|it| it.secret == *secret)
+        self.credential.secret == *secret
     }
 
     /// Returns the public id.
@@ -58,11 +52,6 @@ impl Key {
     /// Returns the key's user.
     pub fn caller(&self) -> &CallerInfo {
         &self.caller
-    }
-
-    /// Returns whether it has the permissions of a bucket's owner, which a policy has lent it.
-    pub fn is_grant(&self) -> bool {
-        self.is_grant
     }
 
     /// Reserves memory for bytes of a request that are held as a whole. Call it only after the

@@ -19,7 +19,6 @@
 //! | `gateway` | [`Gateway`]: finds an access key, and the client that acts for it |
 //! | `bucket/` | the documents that configure a bucket |
 //! | `expiry/` | applies lifecycle rules, on a schedule or once |
-//! | `policy/` | parses and evaluates bucket policies |
 //! | `key`, `local_node` | [`Key`] and [`LocalNode`] |
 
 #![warn(missing_docs)]
@@ -38,7 +37,6 @@ mod local_node;
 mod metrics;
 mod pace;
 mod peer;
-pub mod policy;
 mod request_id;
 mod request_memory;
 #[cfg(test)]

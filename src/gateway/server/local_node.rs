@@ -1,6 +1,6 @@
 //! What a gateway asks of its node directly.
 
-use dfs_client::types::{DfsPath, SecretKey};
+use dfs_client::types::SecretKey;
 use dfs_client::{CallerInfo, Error, Reason, Result, Setting};
 use futures::future::BoxFuture;
 use std::net::SocketAddr;
@@ -23,16 +23,6 @@ pub trait LocalNode: Send + Sync + 'static {
 
     /// Returns the value of a setting of the cluster.
     fn setting(&self, setting: Setting) -> u64;
-
-    /// Records a gateway's own decision in the audit log. Without a `caller`, the client is anonymous.
-    fn audit(
-        &self,
-        caller: Option<&CallerInfo>,
-        remote: SocketAddr,
-        action: &'static str,
-        path: &DfsPath,
-        error: Option<&Error>,
-    );
 
     /// Returns the node's metrics in Prometheus text format. Some are for administrators only.
     fn metrics(&self, is_admin: bool) -> String;

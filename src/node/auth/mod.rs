@@ -9,7 +9,6 @@
 //! - `renew`: renews the certificates of users.
 //! - `rotation`, `step_progress`: replace the CA and the keys that depend on it.
 //! - `access_keys`, `key_index`: verify and create access keys.
-//! - `grants`: the caller of a request that a bucket policy has allowed.
 //! - `admin_file`: keeps the first administrator's identity file current.
 //! - `audit`: the log of denials and administrative acts.
 //! - `local_login`: makes an administrator's identity from the data directory.
@@ -21,7 +20,6 @@ pub(crate) mod ca;
 pub(crate) mod component;
 pub(crate) mod dial_back;
 pub(crate) mod enroll;
-mod grants;
 pub(crate) mod identity;
 pub(crate) mod join;
 pub(crate) mod join_address;

@@ -5,8 +5,8 @@ use crate::auth::audit::event::{Action, Actor, Event};
 use crate::boot::first_start::{forget_first_buckets, load_first_buckets};
 use crate::node::Node;
 use dfs_core::config::cluster::Setting;
-use dfs_core::error::{Error, Result};
-use dfs_core::types::{ClusterId, Credentials, DfsPath, NodeId, SecretKey};
+use dfs_core::error::Result;
+use dfs_core::types::{ClusterId, Credentials, NodeId, SecretKey};
 use dfs_env::Env;
 use dfs_env::worker::Runner;
 use dfs_net::{Endpoint, LocalEndpoint};
@@ -107,29 +107,6 @@ impl NodeHandle {
     /// Returns the value of a setting of the cluster.
     pub fn setting(&self, setting: Setting) -> u64 {
         self.node.cluster.setting(setting)
-    }
-
-    /// Records a gateway's own decision in the audit log. Without a `caller`, the client is anonymous.
-    pub fn audit(
-        &self,
-        caller: Option<&CallerInfo>,
-        remote: SocketAddr,
-        action: &'static str,
-        path: &DfsPath,
-        error: Option<&Error>,
-    ) {
-        let actor = Actor {
-            user: caller.map(|it| it.user.clone()),
-            admin: caller.is_some_and(|it| it.admin),
-            remote: Some(remote),
-            key: caller.and_then(|it| Some(it.key.as_ref()?.id.clone())),
-            ..Actor::default()
-        };
-        let action = Action::new(action).at(path);
-        self.node
-            .auth
-            .audit()
-            .record(&Event::new(actor, action, error));
     }
 
     /// Returns the node's metrics in Prometheus text format. Some are for administrators only.

@@ -12,7 +12,7 @@ use crate::meta::snapshot_reads::unexpected_answer;
 use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::READ_NAMES_MAX;
-use dfs_core::types::{DfsPath, DirTag, ReadLevel, RouteKey};
+use dfs_core::types::{DfsPath, DirTag, PolicyAction, ReadLevel, RouteKey};
 use dfs_proto::{ClientResponse, EntryInfo, FindRequest, ScanMode, ScanRequest};
 use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
 use dfs_shard::read::{AccessQuery, Listing, UserView};
@@ -286,6 +286,21 @@ impl Meta {
             view.access(path, &query)
         });
         found.await.map(ClientResponse::Access)
+    }
+
+    /// Serves `Bucket`.
+    pub(crate) async fn bucket(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+        action: Option<PolicyAction>,
+    ) -> Result<ClientResponse> {
+        path.ensure_live()?;
+        let level = ReadLevel::Linearizable;
+        let found = self.read_at(caller, path, level, move |view, path| {
+            view.bucket(path, action)
+        });
+        found.await.map(ClientResponse::Bucket)
     }
 
     /// Returns a page of the roots of the child shards below a directory.

@@ -185,6 +185,9 @@ impl Node {
                 )
                 .await
             }
+            ClientRequest::Bucket { path, action } => {
+                Box::pin(self.meta.bucket(caller, path, action)).await
+            }
             ClientRequest::Accounts => Ok(ClientResponse::Accounts(self.cluster.accounts())),
             ClientRequest::Versions { path } => {
                 Box::pin(self.meta.versions(caller, path, level)).await

@@ -8,7 +8,7 @@ use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, Gid, KeyAction, Uid};
 use dfs_net::{Account, Peer};
-use dfs_proto::{AccessFor, BucketGrant, RateLimits, RequestContext, RequestHeader, RequestedRole};
+use dfs_proto::{AccessFor, RateLimits, RequestContext, RequestHeader, RequestedRole};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -41,10 +41,7 @@ impl Node {
         }
         let mut caller = match header.key.as_deref().filter(|_| is_node) {
             _ if is_anonymous => self.anonymous_caller(),
-            Some(id) => match BucketGrant::parse(id) {
-                Some(grant) => Box::pin(self.auth.identify_grant(grant)).await?,
-                None => Box::pin(self.auth.identify_key_reference(id)).await?,
-            },
+            Some(id) => Box::pin(self.auth.identify_key_reference(id)).await?,
             None => self.cluster.identify(peer, account).await?,
         };
         let role = match *role {
@@ -136,7 +133,10 @@ impl Node {
     pub(crate) fn anonymous_scope(&self) -> Scope {
         let mut actions = KeyActions::READ_ONLY;
         if self.cluster.setting(Setting::S3PublicWrites) != 0 {
-            actions = actions.with(KeyAction::Write).with(KeyAction::Delete);
+            actions = actions
+                .with(KeyAction::Write)
+                .with(KeyAction::Delete)
+                .with(KeyAction::Share);
         }
         Scope {
             prefix: DfsPath::root(),

@@ -3,11 +3,14 @@
 use crate::caller::Caller;
 use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, run};
+use dfs_access::Facts;
 use dfs_core::error::Code;
 use dfs_core::types::{Ack, DfsPath, FeatureLevel, GroupId, NodeId, ShardTime, Uid};
 use dfs_env::sim::SimDisk;
 use dfs_net::Peer;
-use dfs_proto::{ClientRequest, HandshakeRequest, NewUser};
+use dfs_proto::{
+    ClientRequest, HandshakeRequest, NewUser, RequestContext, RequestHeader, RequestedRole,
+};
 use dfs_root::RootCommand;
 use std::time::Duration;
 
@@ -130,5 +133,46 @@ fn after_an_hour_without_the_root_group_only_administrators_are_served_and_chang
         node.status.send_heartbeat().await.unwrap();
         assert_eq!(served(&user), [true; 3]);
         process.stop();
+    });
+}
+
+#[test]
+fn a_user_claims_neither_facts_nor_another_caller() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+        let carol = NewUser {
+            name: "carol".into(),
+            uid: None,
+            groups: Vec::new(),
+        };
+        process
+            .root()
+            .propose(RootCommand::AddUser(carol))
+            .await
+            .unwrap();
+        let remote = "10.1.2.3:9".parse().unwrap();
+        let identify = async |role, facts| {
+            let header = RequestHeader {
+                context: RequestContext { role, facts },
+                ..RequestHeader::default()
+            };
+            process
+                .node
+                .identify(&user("carol"), remote, None, &header)
+                .await
+        };
+        let own = identify(RequestedRole::User, None).await.unwrap();
+        assert_eq!(own.principal().facts.address, "10.1.2.3".parse().ok());
+        let as_root = RequestedRole::SharedMount {
+            uid: Uid(0),
+            gid: own.gid,
+        };
+        for (role, facts) in [
+            (RequestedRole::User, Some(Facts::default())),
+            (RequestedRole::Anonymous, None),
+            (as_root, None),
+        ] {
+            assert_eq!(identify(role, facts).await.unwrap_err().code, Code::Denied);
+        }
     });
 }

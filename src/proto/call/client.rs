@@ -13,6 +13,7 @@ use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::client::{ClientRequest, ClientResponse};
 use crate::delegation::{DelegationRequest, DelegationResponse};
 use crate::read::access::{AccessFor, AccessReport};
+use crate::read::bucket::BucketInfo;
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, NodeAddress,
@@ -29,7 +30,7 @@ use dfs_access::Action;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     self, Ack, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FeatureLevel, FileId, FileInfo,
-    FileVersion, GroupId, Inode, LeaseId, Name, NodeId, PinId, UploadId,
+    FileVersion, GroupId, Inode, LeaseId, Name, NodeId, PinId, PolicyAction, UploadId,
 };
 
 calls! {
@@ -86,6 +87,7 @@ calls! {
         -> Vec<Option<LockInfo>> { Locks(locks) => locks }
     Access { path: DfsPath, actions: Vec<Action>, who: AccessFor }
         -> AccessReport { Access(report) => report }
+    Bucket { path: DfsPath, action: Option<PolicyAction> } -> BucketInfo { Bucket(info) => info }
     Watch(request: WatchRequest) -> WatchResponse { Watch(response) => response }
     Delegation(request: DelegationRequest) -> DelegationResponse { Delegation(done) => done }
     Snapshots { path: DfsPath } -> DirSnapshots { Snapshots(listing) => listing }

@@ -2,7 +2,7 @@
 //! variants, never reorder. `docs/design/interfaces/s3.md` has the rules.
 
 use crate::change::data::Data;
-use crate::change::version::{NewLock, VersionStep};
+use crate::change::version::{NewLock, NewPublicAcl, VersionStep};
 use dfs_core::types::{
     ChunkHash, DfsPath, ETag, ImportedFrom, Precondition, S3Checksum, UploadId, VersionId, Xattrs,
 };
@@ -44,6 +44,8 @@ pub enum ObjectStep {
         precondition: Precondition,
         /// Replaces the directory's attributes `user.mime_type` and `user.s3.*`.
         xattrs: Xattrs,
+        /// `None`: the key is private.
+        acl: Option<NewPublicAcl>,
     },
     /// Removes the key `path/`: makes the directory implicit. Succeeds if there is none.
     DeleteDirMarker,
@@ -73,6 +75,8 @@ pub struct PutObject {
     pub lock: NewLock,
     /// The version records this source, and gets that object's time as its mtime.
     pub imported_from: Option<ImportedFrom>,
+    /// `None`: the version is private.
+    pub acl: Option<NewPublicAcl>,
 }
 
 impl ObjectOp {

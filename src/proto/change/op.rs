@@ -13,7 +13,7 @@ use crate::change::multipart::PartDigests;
 use crate::change::object::ObjectOp;
 use crate::change::policy::AdminStep;
 use crate::change::snapshot::SnapshotOp;
-use crate::change::version::NewLock;
+use crate::change::version::{NewLock, NewPublicAcl};
 use dfs_access::DocumentKind;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
@@ -356,6 +356,8 @@ pub struct Completion {
     pub precondition: Precondition,
     /// All extended attributes of the object.
     pub xattrs: Xattrs,
+    /// `None`: the object is private.
+    pub acl: Option<NewPublicAcl>,
 }
 
 /// What an [`Op::Remove`] may remove. "File" includes everything that is not a directory.

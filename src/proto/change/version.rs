@@ -2,7 +2,8 @@
 //! never reorder. `docs/design/metadata/versioning.md` has the rules.
 
 use bytes::Bytes;
-use dfs_core::types::{FileVersion, Precondition, RetentionMode, Timestamp};
+use dfs_access::CannedAcl;
+use dfs_core::types::{DfsPath, FileVersion, Precondition, RetentionMode, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// What [`ObjectStep::Version`](crate::ObjectStep::Version) does.
@@ -34,6 +35,25 @@ pub enum VersionStep {
         name: String,
         value: Option<Bytes>,
     },
+    /// Publishes the version or, with `None`, makes it private.
+    SetAcl(Option<NewPublicAcl>),
+}
+
+/// A public ACL that a client requests for an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewPublicAcl {
+    pub acl: CannedAcl,
+    /// The number of components of the object's path that name the bucket.
+    pub bucket_depth: u16,
+}
+
+impl NewPublicAcl {
+    /// Returns the ACL for an object of this bucket.
+    pub fn new(acl: CannedAcl, bucket: &DfsPath) -> NewPublicAcl {
+        // A path has at most `DEPTH_MAX` components.
+        let bucket_depth = bucket.depth() as u16;
+        NewPublicAcl { acl, bucket_depth }
+    }
 }
 
 /// The place among the versions of its name in which a lifecycle rule has found a version.

@@ -28,9 +28,8 @@ pub struct RequestHeader {
     /// The consistency of a read of the namespace. With a level that has a log index, the response is
     /// [`AsOf`](super::ClientResponse::AsOf).
     pub level: ReadLevel,
-    /// The [access key](crate::key_id::reference) or [grant](crate::BucketGrant) for which the request
-    /// is executed. Only a node may name one, after it has checked the secret. `None`: the user of the
-    /// connection.
+    /// The [access key](crate::key_id::reference) for which the request is executed. Only a node may
+    /// name one, after it has checked the secret. `None`: the user of the connection.
     pub key: Option<String>,
     /// The holder whose delegations a read does not recall; `None`: it recalls all.
     pub holder: Option<HolderId>,

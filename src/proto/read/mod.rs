@@ -1,6 +1,7 @@
 //! The queries and results of reads, and the tickets for chunk access.
 
 pub(crate) mod access;
+pub(crate) mod bucket;
 pub(crate) mod dir;
 pub(crate) mod filter;
 pub(crate) mod find;

@@ -20,6 +20,7 @@
 //! - `snapshots`: creates and removes directory snapshots, and their schedules.
 //! - `path_limits`: keeps the paths in a moved directory within their limits.
 //! - `move_across`: renames between shards.
+//! - `public_acl`: publishes an object.
 
 pub(crate) mod access;
 pub(crate) mod attrs;
@@ -34,6 +35,7 @@ pub(crate) mod objects;
 pub(crate) mod path_limits;
 pub(crate) mod pins;
 pub(crate) mod posix;
+mod public_acl;
 pub(crate) mod remove;
 pub(crate) mod rename;
 pub(crate) mod rewrite;

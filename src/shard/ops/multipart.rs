@@ -202,6 +202,7 @@ fn complete(
         xattrs: &completion.xattrs,
         fields,
         hash: None,
+        acl: completion.acl,
         lock,
     };
     let output = write::write_object(

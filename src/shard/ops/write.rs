@@ -5,7 +5,7 @@ mod body;
 use crate::links;
 use crate::ops::attrs::change_file;
 use crate::ops::writable::{self, Grant, WriteRequest};
-use crate::ops::{access, uploads};
+use crate::ops::{access, public_acl, uploads};
 use crate::quotas::enforce::note_commit;
 use crate::schema::records::LoggedChange;
 use crate::schema::reject::{StepResult, reject};
@@ -25,7 +25,8 @@ use dfs_core::types::{
     ImportedFrom, Kind, MultipartUpload, Precondition, SET_ID_BITS, Special, Xattrs,
 };
 use dfs_proto::{
-    AttrChanges, Body, Data, Edit, Effect, NewLock, OpOutput, Target, Write, XattrChange,
+    AttrChanges, Body, Data, Edit, Effect, NewLock, NewPublicAcl, OpOutput, Target, Write,
+    XattrChange,
 };
 use std::borrow::Cow;
 
@@ -133,6 +134,7 @@ pub(crate) struct NewObject<'a> {
     pub fields: Extensions,
     pub hash: Option<ChunkHash>,
     pub lock: NewLock,
+    pub acl: Option<NewPublicAcl>,
 }
 
 /// Creates an object or its next version. `content` is called once the precondition holds.
@@ -157,11 +159,18 @@ pub(crate) fn write_object(
     // The first step of a multipart upload, which cannot be skipped, has had the headers.
     request.values.skips_object_headers = object.fields.contains::<MultipartUpload>();
     let (found, grant) = writable::find(batch, caller, &location, request)?;
+    let mut fields = object.fields;
+    if let Some(acl) = object.acl {
+        let at = Some(&location);
+        let details = request.values.into();
+        let public = public_acl::publish(batch, caller, at, Subject::Name, details, acl)?;
+        fields.set(&public);
+    }
     let mut writer = Writer {
         caller,
         precondition,
         attrs: &attrs,
-        object: Some(object.fields),
+        object: Some(fields),
         lock: object.lock,
         found,
         grant,

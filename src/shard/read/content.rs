@@ -239,7 +239,9 @@ impl UserView<'_> {
         let access = self.after(path, &walk);
         let (shown, id) = match found {
             Ok(LookupResult::Dir { record, .. }) => (
-                access.shown_xattrs(record.inherited().subject())?,
+                access
+                    .with_marker(&record.attrs)
+                    .shown_xattrs(record.inherited().subject())?,
                 record.attrs.xattrs,
             ),
             Ok(LookupResult::File { file, .. }) => (
@@ -301,6 +303,9 @@ fn select(
     };
     let chain = match chain {
         Ok(chain) => chain,
+        Err(Reason::NoSuchEntry) if id.is_none() && is_shown_by_listing(access)? => {
+            return Err(access.error(Reason::NoSuchEntry));
+        }
         Err(why) => return missing(Subject::Name, why),
     };
     let Some(file) = chain.select(access.view, id)? else {
@@ -311,6 +316,15 @@ fn select(
         );
     };
     Ok((chain, file))
+}
+
+/// Returns whether an Allow of listings shows that a key is missing, as in AWS.
+fn is_shown_by_listing(access: PathAccess<'_>) -> Result<bool> {
+    Ok(access.has_policy(Subject::Name)
+        && matches!(
+            access.verdict(Action::List, Subject::Name)?.result(),
+            Ok(Rule::Statement { .. })
+        ))
 }
 
 /// Returns why a version may not be read. Either right to read opens the current one by its id.

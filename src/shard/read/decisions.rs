@@ -14,8 +14,8 @@ use dfs_access::{
 };
 use dfs_core::error::{AccessReason, Error, Reason, Result};
 use dfs_core::types::{
-    ErasedVersions, FileInfo, FileVersion, Generation, ImportedFrom, LegalHold, PolicyAction,
-    Retention, S3Checksum, Xattrs,
+    Attrs, ErasedVersions, FileInfo, FileVersion, Generation, ImportedFrom, LegalHold,
+    PolicyAction, Retention, S3Checksum, Xattrs,
 };
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
@@ -64,6 +64,12 @@ impl<'a> PathAccess<'a> {
     /// Returns the same access with other details.
     pub fn with(self, details: Details<'a>) -> PathAccess<'a> {
         PathAccess { details, ..self }
+    }
+
+    /// Returns the access to a directory with these attributes, as a key that may be public.
+    pub fn with_marker(mut self, attrs: &'a Attrs) -> PathAccess<'a> {
+        self.details.marker = Some(attrs);
+        self
     }
 
     pub fn target(&self, subject: Subject<'a>) -> Target<'a> {

@@ -6,7 +6,7 @@ use crate::read::records::header;
 use crate::versioning::chain::VersionChain;
 use dfs_access::{Action, Principal, Role, Rule, Subject, Verdict};
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, FileInfo, Kind, LegalHold, Retention};
+use dfs_core::types::{DfsPath, FileInfo, Kind, LegalHold, PolicyAction, Retention};
 use dfs_proto::{AccessReport, Decision};
 use serde::{Deserialize, Serialize};
 
@@ -29,9 +29,11 @@ impl UserView<'_> {
         let (walk, found) = self.walk(path)?;
         let asker = self.after(path, &walk);
         match found {
-            Ok(LookupResult::Dir { record, .. }) => {
-                query.answer(asker, record.inherited().subject(), None)
-            }
+            Ok(LookupResult::Dir { record, .. }) => query.answer(
+                asker.with_marker(&record.attrs),
+                record.inherited().subject(),
+                None,
+            ),
             Ok(LookupResult::File {
                 inode,
                 old_versions,
@@ -178,6 +180,15 @@ fn verdict_on(
             ..access
         };
         return any_name.verdict(action, Subject::Name);
+    }
+    // A put asks for its new content, and not for what that replaces.
+    if access.user.facts.reads_for == Some(PolicyAction::PutObject)
+        && matches!(
+            action,
+            Action::Publish | Action::SetRetention | Action::SetLegalHold
+        )
+    {
+        return access.verdict(action, Subject::Name);
     }
     if let (Action::ReadVersion, Some(chain)) = (action, chain)
         && let Some(number) = chain.numbers().nth(1)

@@ -10,6 +10,7 @@
 //! - `trace`: checks the permissions of what a client names by id, wherever it is by now.
 //! - `locate`: finds an entry by its id and a path that it once had.
 //! - `policy`: the policies and settings that apply to a path.
+//! - `bucket`: the documents of a bucket.
 //! - `quotas`: the quotas on a path, and below it.
 //! - `listing`: directories, buckets, searches, uploads and child shards, in pages.
 //! - `ranges`: the attributes of a directory that is divided by name range.
@@ -20,6 +21,7 @@
 
 pub mod as_of;
 mod background;
+mod bucket;
 mod content;
 pub(crate) mod decisions;
 mod explain;

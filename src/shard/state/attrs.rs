@@ -19,8 +19,8 @@ use dfs_proto::{AttrChanges, ModeChange, XattrChange};
 const SET_UID: u16 = 0o4000;
 /// The extended attribute that grants privileges to a program; see capabilities(7).
 const CAPABILITIES: &str = "security.capability";
-/// The extended attributes that publish an S3 bucket, and tell its clients which region to sign for.
-pub(crate) const BUCKET_SETTINGS: [&str; 2] = ["user.s3.acl", "user.s3.location"];
+/// The extended attribute that tells the clients of an S3 bucket which region to sign for.
+const BUCKET_LOCATION: &str = "user.s3.location";
 
 /// Units of the work budget for decoding, copying and comparing one extended attribute.
 const XATTR_COST: u64 = 32;
@@ -209,10 +209,6 @@ pub(crate) fn apply(
         if !caller.counts_as_owner(&before) {
             keep_owner_xattrs(kind, &old, change, &mut new)?;
         }
-        // A rollback or a sync replaces all attributes, also with an administrator's rights.
-        if matches!(**change, XattrChange::Replace(_)) {
-            keep_xattrs(&old, &mut new, Xattrs::is_bucket_document);
-        }
         if new != old {
             validate_xattrs(caller.user, &old, &new)?;
             attrs.xattrs = blobs::put_xattrs(batch, &new)?;
@@ -330,7 +326,7 @@ fn changed_visible_xattrs(old: &Xattrs, change: &XattrChange) -> StepResult<Xatt
 }
 
 /// Keeps the extended attributes that only the owner may change: `system.*`, as in xattr(7), and the S3
-/// settings of a bucket. Rejects a change that names one. Replacing all attributes leaves these as
+/// location of a bucket. Rejects a change that names one. Replacing all attributes leaves these as
 /// they are, like the mode.
 fn keep_owner_xattrs(
     kind: Kind,
@@ -338,9 +334,8 @@ fn keep_owner_xattrs(
     change: &XattrChange,
     new: &mut Xattrs,
 ) -> StepResult<()> {
-    let needs_owner = |name: &str| {
-        name.starts_with("system.") || kind == Kind::Dir && BUCKET_SETTINGS.contains(&name)
-    };
+    let needs_owner =
+        |name: &str| name.starts_with("system.") || kind == Kind::Dir && name == BUCKET_LOCATION;
     if let XattrChange::Set { name, .. } | XattrChange::Remove(name) = change
         && needs_owner(name)
     {

@@ -176,22 +176,6 @@ fn only_an_administrator_changes_privileged_attributes() {
 }
 
 #[test]
-fn replacing_all_attributes_neither_sets_nor_removes_a_bucket_document() {
-    let mut shard = shard_with(&["/b/"]);
-    let policy = "trusted.dfs.bucket.policy";
-    let cors = "trusted.dfs.bucket.cors";
-    shard.user = admin();
-    shard.op(set_xattr("/b", policy, 1));
-    let copied = Xattrs([(cors.into(), Bytes::new())].into());
-    shard.op(xattr("/b", XattrChange::Replace(copied)));
-    shard.rejected_with(
-        xattr("/b", XattrChange::Remove(cors.into())),
-        Reason::NoSuchXattr,
-    );
-    shard.op(xattr("/b", XattrChange::Remove(policy.into())));
-}
-
-#[test]
 fn a_write_drops_the_capabilities_that_it_does_not_set() {
     let mut shard = shard_with(&["/f"]);
     let names = |shard: &TestShard| {

@@ -135,7 +135,7 @@ def test_an_acl_that_was_read_can_be_put_back(cluster, bucket, key):
     for document in [public, private]:
         assert cluster.raw("PUT", f"{path}?acl", document).status == 200
         assert is_public(cluster, path) == (document is public)
-    for old, new in [(b">READ<", b">WRITE<"), (b"AllUsers", b"AuthenticatedUsers"), (b"<ID>0<", b"<ID>7<")]:
+    for old, new in [(b">READ<", b">WRITE<"), (b"AllUsers", b"LogDelivery"), (b"<ID>0<", b"<ID>7<")]:
         assert cluster.raw("PUT", f"{path}?acl", public.replace(old, new)).error == NOT_IMPLEMENTED
 
 

@@ -121,5 +121,4 @@ def test_only_a_copy_that_reads_its_source_has_a_size_limit(tenant):
         with tenant.send_copy(operation, "larger") as connection:
             assert read_response(connection).error == (400, "InvalidRequest")
     copy = {"Bucket": tenant.bucket, "Key": "copy", "CopySource": f"{tenant.bucket}/larger"}
-    assert error_of(tenant.s3.copy_object, ACL="public-read", **copy) == (400, "InvalidRequest")
     tenant.s3.copy_object(**copy)

@@ -194,6 +194,15 @@ def test_an_unsigned_write_needs_the_setting_and_a_grant(new_cluster):
             ("DELETE", "", {}),
         ]:
             assert unsigned(method, f"/{bucket}{target}", headers).error == DENIED, (bucket, target)
+        upload = unsigned("POST", f"/{bucket}/k?uploads").xml().findtext("UploadId")
+        etag = unsigned("PUT", f"/{bucket}/k?uploadId={upload}&partNumber=1").headers["etag"]
+        part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+        parts = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
+        assert cluster.raw("POST", f"/{bucket}/k?uploadId={upload}", parts, signed=False).status == 200
+    # A denied write is answered without its body.
+    announced = {"content-length": 1_000, "expect": "100-continue"}
+    with cluster.start_raw("PUT", f"/{cluster.bucket()}/k", headers=announced, signed=False) as connection:
+        assert connection.recv(12) == b"HTTP/1.1 403"
     assert unsigned("DELETE", f"/{by_acl}/k").status == 204
     assert [it.text for it in unsigned("GET", f"/{by_acl}").xml().iter("Key")] == ["form"]
     cluster.dfs("config", "unset", "--yes", "s3_public_writes")

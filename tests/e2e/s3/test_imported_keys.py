@@ -50,13 +50,12 @@ def test_an_id_has_one_key_until_that_is_removed(cluster, bucket):
     assert "another secret" in import_key(cluster, new, "--ttl", "1h", status=4)
     assert "another prefix" in import_key(cluster, old, "--ttl", "1h", "--read-only", status=4)
     assert "exists for admin" in import_key(cluster, old, "--user", "migrant", status=4)
-    assert cluster.raw("PUT", f"/{bucket}/k", headers={"x-amz-acl": "public-read"}, key=old).status == 200
+    assert cluster.raw("PUT", f"/{bucket}/k", key=old).status == 200
 
     cluster.dfs("key", "rm", "rotated")
     import_key(cluster, new)
     until(lambda: cluster.raw("GET", f"/{bucket}/k", key=new).status == 200, "the new secret works")
     assert cluster.raw("GET", f"/{bucket}/k", key=old).status == 403
-    assert cluster.raw("GET", f"/{bucket}/k", signed=False).status == 403
     cluster.dfs("key", "rm", "rotated")
 
 

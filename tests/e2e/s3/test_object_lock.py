@@ -198,5 +198,7 @@ def test_public_writes_neither_erase_versions_nor_set_locks(new_cluster):
     for headers in [{HOLD: "ON"}, {MODE: "COMPLIANCE", UNTIL: "2099-01-01T00:00:00Z"}]:
         assert cluster.raw("PUT", "/open/k", headers=headers, signed=False).error == DENIED
         assert post(cluster, "open", {"key": "k"} | headers).error == DENIED
-    for request in ["PUT /open/k?legal-hold", "POST /open?delete", f"DELETE /open/k?versionId={version}"]:
+    for request in ["PUT /open/k?legal-hold", f"DELETE /open/k?versionId={version}"]:
         assert cluster.raw(*request.split(), signed=False).error == DENIED
+    erase = f"<Delete><Object><Key>k</Key><VersionId>{version}</VersionId></Object></Delete>"
+    assert cluster.raw("POST", "/open?delete", erase.encode(), signed=False).error == DENIED

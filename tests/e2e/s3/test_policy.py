@@ -1,7 +1,4 @@
-"""Bucket policies, the public access block, and the attributes that hold them.
-
-Each change of a document takes a second, so the quick tests share two buckets.
-"""
+"""Bucket policies and the public access block."""
 
 import json
 import subprocess
@@ -13,7 +10,6 @@ from e2e.http.test_coordination import watch
 
 DENIED = (403, "AccessDenied")
 OWNER, BOB = "policy-owner", "policy-bob"
-XATTR = "trusted.dfs.bucket.policy"
 
 
 def rule(effect, user, actions, resource, **condition):
@@ -113,12 +109,60 @@ def test_anonymous_access_reaches_only_what_is_allowed(cluster, s3, private):
     assert unsigned(cluster, f"/{private}?prefix=s&prefix=public/").status == 400
     cluster.dfs("ln", "-s", "../secret", f"/s3/{private}/public/link")
     cluster.dfs("ln", "-s", "..", f"/s3/{private}/public/up")
-    for rest in ["link", "up/secret", "../secret", ".snap/s/secret"]:
-        assert unsigned(cluster, f"/{private}/public/{rest}").status == 404, rest
+    for rest, status in [("link", 404), ("up/secret", 404), ("../secret", 403), (".snap/s/secret", 403)]:
+        assert unsigned(cluster, f"/{private}/public/{rest}").status == status, rest
         assert b"<Key>" not in unsigned(cluster, f"/{private}?prefix=public/{rest}").body, rest
     for value, status in [("yes", 200), ("no", 403)]:
         s3.put_object(Bucket=private, Key="tagged", Tagging=f"open={value}")
         assert unsigned(cluster, f"/{private}/tagged").status == status
+
+
+TAGGING = b"<Tagging><TagSet><Tag><Key>a</Key><Value>1</Value></Tag></TagSet></Tagging>"
+# The action, then a request that needs only it: method and target, body, headers.
+REQUESTS = [
+    ("ListBucket", "HEAD ", b"", {}),
+    ("ListBucket", "GET ?prefix=d%2F", b"", {}),
+    ("ListBucketVersions", "GET ?versions", b"", {}),
+    ("ListBucketMultipartUploads", "GET ?uploads", b"", {}),
+    ("GetBucketLocation", "GET ?location", b"", {}),
+    ("GetBucketVersioning", "GET ?versioning", b"", {}),
+    ("GetBucketAcl", "GET ?acl", b"", {}),
+    ("GetBucketTagging", "GET ?tagging", b"", {}),
+    ("GetBucketPolicyStatus", "GET ?policyStatus", b"", {}),
+    ("GetObject", "GET /d/k", b"", {}),
+    ("GetObject", "HEAD /d/", b"", {}),
+    ("GetObjectVersion", "GET /d/k?versionId=null", b"", {}),
+    ("GetObjectAcl", "GET /d/k?acl", b"", {}),
+    ("PutObjectTagging", "PUT /d/k?tagging", TAGGING, {}),
+    ("GetObjectTagging", "GET /d/k?tagging", b"", {}),
+    ("DeleteObjectTagging", "DELETE /d/k?tagging", b"", {}),
+    ("PutObjectAcl", "PUT /d/k?acl", b"", {"x-amz-acl": "public-read"}),
+    ("PutObjectAcl", "PUT /d/k?acl", b"", {"x-amz-acl": "private"}),
+    ("PutObject", "PUT /new/k", b"1", {}),
+    ("PutObject", "PUT /other/", b"", {}),
+    ("PutObject", "POST /parts/k?uploads", b"", {}),
+    ("DeleteObject", "DELETE /new/k", b"", {"x-amz-if-match-size": "1"}),
+]
+
+
+def test_each_request_needs_only_its_action_and_obeys_its_deny(cluster, owner, bob):
+    s3, bucket = cluster.s3(0, owner), new_bucket(cluster, owner, "d/k")
+    s3.put_object(Bucket=bucket, Key="d/")
+    assert cluster.raw("PUT", f"/{bucket}?tagging", TAGGING, key=owner).status < 300
+    for action, request, body, headers in REQUESTS:
+        method, rest = request.split(" ")
+        put_policy(s3, bucket, rule("Allow", "*", action, "*"), rule("Deny", OWNER, action, "*"))
+        assert cluster.raw(method, f"/{bucket}{rest}", body, headers, key=owner).status == 403, request
+        assert cluster.raw(method, f"/{bucket}{rest}", body, headers, key=bob).status < 300, request
+        if method in ("GET", "HEAD"):
+            assert unsigned(cluster, f"/{bucket}{rest}", method).status == 200, request
+
+
+def test_a_long_header_evades_no_deny(cluster, s3, bucket):
+    s3.put_object(Bucket=bucket, Key="k")
+    put_policy(s3, bucket, rule("Deny", "*", "GetObject", "/*", StringLike={"aws:Referer": "*bad"}))
+    for referer, status in [("good", 200), ("bad", 403), ("x" * 5_000 + "bad", 403)]:
+        assert cluster.raw("GET", f"/{bucket}/k", headers={"referer": referer}).status == status
 
 
 def test_every_key_of_a_request_is_checked(cluster, owner, bob, private):
@@ -289,10 +333,10 @@ def test_who_may_upload_parts_may_list_and_abort_them(cluster, owner, bob, priva
     own = start(bob, "in/aborted")
     assert len(s3.list_parts(**own)["Parts"]) == 1
     s3.abort_multipart_upload(**own)
-    assert error_of(s3.list_parts, **own) == (404, "NoSuchUpload")
+    assert error_of(cluster.s3(0, owner).list_parts, **own) == (404, "NoSuchUpload")
     other = start(owner, "secret")
     assert error_of(s3.list_parts, **other) == DENIED
-    assert error_of(s3.abort_multipart_upload, **other | {"Key": "in/k"}) == (404, "NoSuchUpload")
+    assert error_of(s3.abort_multipart_upload, **other | {"Key": "in/k"}) == DENIED
     for upload in [other, start(bob, "in/kept")]:
         assert error_of(s3.abort_multipart_upload, **upload) == DENIED
 
@@ -341,8 +385,6 @@ def test_only_the_owner_sets_a_document_and_only_a_valid_one(cluster, s3, bob, s
             assert cluster.raw("DELETE", f"/{shared}?{name}", key=key).error == DENIED
         assert cluster.api("PUT", f"/v1/buckets/{shared}/policy", {"text": None}, key=key).status == 403
     assert cluster.raw("GET", f"/{shared}?policy", key=bob).error == DENIED
-    removal = cluster.dfs(*cluster.login(BOB), "xattr", "rm", f"/s3/{shared}", XATTR, status=None)
-    assert b"only an administrator" in removal.stderr
     for text in ["{", before.replace(shared, "another"), before + " " * 21_000]:
         assert error_of(s3.put_bucket_policy, Bucket=shared, Policy=text) == (400, "MalformedPolicy")
         assert cluster.api("PUT", f"/v1/buckets/{shared}/policy", {"text": text}).status == 400
@@ -410,7 +452,7 @@ def test_no_copy_carries_a_policy_and_no_rollback_or_sync_changes_one(cluster, s
     cluster.dfs("sync", "-a", tmp_path / "local", f"dfs:{top}-sync")
     for copy in [f"{bucket}-{name}" for name in ["copy", "clone", "sync"]]:
         assert keys_of(s3, copy) == ["k"]
-        assert cluster.dfs("xattr", "rm", f"/s3/{copy}", XATTR, status=None).returncode != 0
+        assert error_of(s3.get_bucket_policy, Bucket=copy) == (404, "NoSuchBucketPolicy")
     text = put_policy(s3, bucket, rule("Allow", "*", "ListBucket", ""))
     for command in [["snapshot", "rollback", top, "s"], ["sync", "-a", tmp_path / "local", f"dfs:{top}"]]:
         cluster.dfs("xattr", "set", top, "user.later", "1")

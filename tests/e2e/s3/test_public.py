@@ -1,6 +1,6 @@
-"""The ACL `public-read`: what a request without a signature may read."""
+"""Public ACLs: what they let everyone read."""
 
-from e2e.harness import error_of, until
+from e2e.harness import error_of
 
 DENIED = (403, "AccessDenied")
 
@@ -33,7 +33,7 @@ def test_only_the_current_version_of_a_public_object_can_be_read(cluster, s3, bu
     assert permissions(s3.get_object_acl(**where)) == ["FULL_CONTROL"]
     s3.put_object_acl(**where, ACL="public-read")
     assert unsigned(cluster, target).body == b"1"
-    assert error_of(s3.put_object_acl, **where, ACL="authenticated-read") == (501, "NotImplemented")
+    assert error_of(s3.put_object_acl, **where, ACL="bucket-owner-read") == (501, "NotImplemented")
 
 
 def test_no_copy_or_new_content_inherits_the_acl(cluster, s3, bucket):
@@ -41,7 +41,6 @@ def test_no_copy_or_new_content_inherits_the_acl(cluster, s3, bucket):
         s3.put_object(Bucket=bucket, Key=key, Body=b"1", ACL="public-read")
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/s3")
     s3.put_object(Bucket=bucket, Key="s3", Body=b"1")
-    # This keeps the attribute, which then does not match the content.
     cluster.dfs("put", "--overwrite", "-", f"/s3/{bucket}/native", input=b"2")
     for key in ["s3", "native", "copy"]:
         assert unsigned(cluster, f"/{bucket}/{key}").error == DENIED, key
@@ -69,10 +68,23 @@ def test_a_public_bucket_can_be_listed_but_its_objects_stay_private(cluster, s3)
     assert unsigned(cluster, "/published").error == DENIED
 
 
-def test_the_grant_ends_with_its_access_key(cluster, s3, bucket):
-    key = cluster.key("--prefix", f"/s3/{bucket}")
-    cluster.s3(key=key).put_object(Bucket=bucket, Key="k", Body=b"1", ACL="public-read")
-    assert unsigned(cluster, f"/{bucket}/k").body == b"1"
-    cluster.dfs("key", "rm", key.access_key)
-    until(lambda: unsigned(cluster, f"/{bucket}/k").status == 403, "the object is private")
-    assert permissions(s3.get_object_acl(Bucket=bucket, Key="k")) == ["FULL_CONTROL"]
+def test_an_acl_also_admits_users_with_a_key(cluster, s3, bucket):
+    other = cluster.key(user="public-reader")
+    for acl, statuses in {
+        "public-read": (200, 200),
+        "public-read-write": (200, 200),
+        "authenticated-read": (200, 403),
+        "private": (403, 403),
+    }.items():
+        target = f"/{bucket}/d/{acl}"
+        s3.put_object(Bucket=bucket, Key=f"d/{acl}", ACL=acl)
+        assert (cluster.raw("GET", target, key=other).status, unsigned(cluster, target).status) == statuses
+        assert cluster.raw("PUT", target, key=other).error == DENIED
+
+
+def test_an_object_is_public_only_in_its_bucket(cluster, s3, bucket):
+    s3.put_object(Bucket=bucket, Key="k", ACL="public-read")
+    other = cluster.bucket()
+    cluster.dfs("mv", f"/s3/{bucket}/k", f"/s3/{other}/k")
+    assert unsigned(cluster, f"/{other}/k").error == DENIED
+    assert permissions(s3.get_object_acl(Bucket=other, Key="k")) == ["FULL_CONTROL"]

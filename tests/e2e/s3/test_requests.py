@@ -45,7 +45,7 @@ def test_unknown_query_names_change_nothing(cluster, s3, bucket):
 
 def test_headers_of_missing_features_change_nothing(cluster, s3, bucket):
     for name, value in {
-        "x-amz-acl": "public-read-write",
+        "x-amz-acl": "bucket-owner-read",
         "x-amz-grant-read": "id=1",
         "x-amz-server-side-encryption": "AES256",
         "x-amz-object-lock-other": "ON",

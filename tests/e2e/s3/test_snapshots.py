@@ -33,7 +33,7 @@ def test_no_request_reaches_a_snapshot_and_its_bucket_stays(cluster, s3, bucket)
         assert error_of(s3.upload_part_copy, **upload, PartNumber=1, CopySource=source)[0] in (400, 404)
     s3.abort_multipart_upload(**upload)
 
-    # A clone keeps the ETag that the ACL has signed, but is not public.
+    # A clone is not public.
     clone = f"{bucket}-clone"
     cluster.dfs("snapshot", "clone", f"/s3/{bucket}", "s", f"/s3/{clone}")
     assert cluster.raw("GET", f"/{clone}/dir/secret").body == b"1"

@@ -151,10 +151,7 @@ async fn every_kind_of_change_is_listed_and_undone() {
     let client = connect(&node).await;
     put_tree(&node, &client).await;
     let original = state_of(&node, "/t");
-    script(
-        &node,
-        "xattr set /t/gone/object user.s3.acl grant; snapshot create /t one",
-    );
+    script(&node, "snapshot create /t one");
     assert_eq!(dfs(&node, "snapshot diff /t one").ok(), "");
     script(&node, "put text /t/deep/shard/new; snapshot create /t two");
     assert_eq!(

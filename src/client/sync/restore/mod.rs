@@ -14,7 +14,7 @@ use crate::transfer::restore::{
     PartStore, RestoreContent, RestoreEntry, RestoreOptions, RestoreTree, differs_error, in_jobs,
     read_contents, run_jobs,
 };
-use crate::upload::attrs::{CopiedAttrs, without_public_grant};
+use crate::upload::attrs::CopiedAttrs;
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::source::UploadSource;
 use crate::upload::tree::markers::{delete_marker, put_marker};
@@ -374,7 +374,7 @@ impl TreeRestore<'_> {
 
     fn attrs_of(&self, entry: &RestoreEntry) -> CopiedAttrs {
         let fidelity = self.tree.writer.fidelity;
-        let xattrs = without_public_grant(entry.xattrs.clone());
+        let xattrs = entry.xattrs.clone();
         let mut attrs = fidelity.of_remote(&entry.attrs(), entry.kind(), xattrs);
         attrs.changes.mtime = Some(entry.mtime);
         attrs.changes.atime = entry.atime;

@@ -14,6 +14,7 @@ pub(crate) fn put_marker(dir: &DfsPath, attrs: &AttrChanges) -> Option<Op> {
     let step = ObjectStep::PutDirMarker {
         precondition: Precondition::Supersede,
         xattrs,
+        acl: None,
     };
     marker_op(dir, step)
 }

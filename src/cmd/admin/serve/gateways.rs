@@ -201,17 +201,6 @@ impl LocalNode for Local {
         self.0.setting(setting)
     }
 
-    fn audit(
-        &self,
-        caller: Option<&CallerInfo>,
-        remote: SocketAddr,
-        action: &'static str,
-        path: &DfsPath,
-        error: Option<&Error>,
-    ) {
-        self.0.audit(caller, remote, action, path, error);
-    }
-
     fn metrics(&self, is_admin: bool) -> String {
         self.0.metrics(is_admin)
     }

@@ -5,22 +5,23 @@ use crate::request::body::{Content, JsonBody, NoBody};
 use crate::request::caller::Caller;
 use crate::request::conditions::NoChangeHeaders;
 use crate::request::url::{NoQuery, Params, TreePath};
+use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
-use axum::{Extension, Json};
+use dfs_client::access::DocumentKind;
 use dfs_client::types::{DfsPath, Xattrs};
 use dfs_client::{Error, Result};
-use dfs_gateway_server::bucket::{Document, check_name};
-use dfs_gateway_server::{Gateway, Peer};
+use dfs_gateway_server::Gateway;
+use dfs_gateway_server::bucket::check_name;
 use dfs_json::{BucketDocumentJson, BucketsJson};
 use http::StatusCode;
 
-const DOCUMENTS: [Document; 5] = [
-    Document::Policy,
-    Document::PublicAccessBlock,
-    Document::Cors,
-    Document::Lifecycle,
-    Document::Tags,
+const DOCUMENTS: [DocumentKind; 5] = [
+    DocumentKind::Policy,
+    DocumentKind::PublicAccessBlock,
+    DocumentKind::Cors,
+    DocumentKind::Lifecycle,
+    DocumentKind::Tags,
 ];
 
 /// Find the buckets
@@ -57,7 +58,12 @@ pub(super) async fn create_bucket(
     check_name(name)?;
     let buckets = gateway.buckets();
     buckets
-        .create(&caller.key, &buckets.path(name)?, Xattrs::default(), None)
+        .create(
+            caller.client(),
+            &buckets.path(name)?,
+            Xattrs::default(),
+            None,
+        )
         .await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -82,7 +88,7 @@ pub(super) async fn get_bucket_document(
     let (bucket, document) = locate(&gateway, &names)?;
     let text = gateway
         .buckets()
-        .read(&caller.key, &bucket, document)
+        .read(caller.client(), &bucket, document)
         .await?;
     Ok(Json(BucketDocumentJson { text }).into_response())
 }
@@ -90,7 +96,7 @@ pub(super) async fn get_bucket_document(
 /// Set or remove a document of a bucket
 ///
 /// The user must own the bucket or be an administrator. The response comes once all gateways obey
-/// the change, which takes a second.
+/// the change, which takes a second for `cors` and `lifecycle`.
 #[utoipa::path(
     put, path = "/v1/buckets/{bucket}/{document}", tag = "buckets",
     params(
@@ -103,7 +109,6 @@ pub(super) async fn get_bucket_document(
 pub(super) async fn put_bucket_document(
     caller: Caller,
     State(gateway): State<Gateway>,
-    Extension(peer): Extension<Peer>,
     TreePath(names): TreePath,
     _: (Params<NoQuery>, NoChangeHeaders),
     content: Content,
@@ -113,16 +118,19 @@ pub(super) async fn put_bucket_document(
     let text = body.value.text.as_deref();
     gateway
         .buckets()
-        .write(&caller.key, &peer, &bucket, document, text)
+        .write(caller.client(), &bucket, document, text)
         .await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Parses `/BUCKET/DOCUMENT`.
-fn locate(gateway: &Gateway, names: &DfsPath) -> Result<(DfsPath, Document)> {
+fn locate(gateway: &Gateway, names: &DfsPath) -> Result<(DfsPath, DocumentKind)> {
     let (bucket, name) = names.as_str()[1..].split_once('/').unwrap_or_default();
     let Some(document) = DOCUMENTS.into_iter().find(|it| it.name() == name) else {
-        let hint = format!("use one of {}", DOCUMENTS.map(Document::name).join(", "));
+        let hint = format!(
+            "use one of {}",
+            DOCUMENTS.map(DocumentKind::name).join(", ")
+        );
         return Err(Error::usage("a bucket has no such document").hint(hint));
     };
     Ok((gateway.buckets().path(bucket)?, document))

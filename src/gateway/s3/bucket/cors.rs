@@ -1,7 +1,8 @@
 //! GetBucketCors, PutBucketCors and DeleteBucketCors.
 
+use dfs_client::access::DocumentKind;
+use dfs_gateway_server::bucket::Cors;
 use dfs_gateway_server::bucket::cors::Rule;
-use dfs_gateway_server::bucket::{Cors, Document};
 use s3s::{S3Request, S3Result, dto, s3_error};
 
 use super::documents;
@@ -12,7 +13,7 @@ pub(crate) async fn get_bucket_cors(
     cx: Context,
     req: S3Request<dto::GetBucketCorsInput>,
 ) -> S3Result<dto::GetBucketCorsOutput> {
-    let text = documents::read(&cx, &req.input.bucket, Document::Cors).await?;
+    let text = documents::read(&cx, &req.input.bucket, DocumentKind::Cors).await?;
     let cors = Cors::parse(&text).map_err(|error| by_code(&error))?;
     let rules = cors.rules.into_iter().map(|rule| dto::CORSRule {
         id: rule.id,
@@ -41,7 +42,7 @@ pub(crate) async fn put_bucket_cors(
     });
     let cors = Cors::new(rules.collect()).map_err(|error| s3_error!(InvalidRequest, "{error}"))?;
     let text = cors.to_json();
-    documents::write(&cx, &req.input.bucket, Document::Cors, Some(&text)).await?;
+    documents::write(&cx, &req.input.bucket, DocumentKind::Cors, Some(&text)).await?;
     Ok(dto::PutBucketCorsOutput::default())
 }
 
@@ -49,6 +50,6 @@ pub(crate) async fn delete_bucket_cors(
     cx: Context,
     req: S3Request<dto::DeleteBucketCorsInput>,
 ) -> S3Result<dto::DeleteBucketCorsOutput> {
-    documents::write(&cx, &req.input.bucket, Document::Cors, None).await?;
+    documents::write(&cx, &req.input.bucket, DocumentKind::Cors, None).await?;
     Ok(dto::DeleteBucketCorsOutput::default())
 }

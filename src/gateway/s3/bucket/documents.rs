@@ -2,8 +2,8 @@
 //! settings that no bucket has.
 
 use dfs_client::Code;
+use dfs_client::access::DocumentKind;
 use dfs_client::types::DfsPath;
-use dfs_gateway_server::bucket::Document;
 use http::StatusCode;
 use s3s::{S3Error, S3Request, S3Result, dto};
 
@@ -11,24 +11,25 @@ use crate::context::Context;
 use crate::error::{custom, to_s3};
 
 /// Returns the text of a document, or its 404.
-pub(crate) async fn read(cx: &Context, name: &str, document: Document) -> S3Result<String> {
+pub(crate) async fn read(cx: &Context, name: &str, document: DocumentKind) -> S3Result<String> {
     let bucket = cx.bucket(name)?;
     let text = cx
         .shared
         .gateway
         .buckets()
-        .read(&cx.access_key, &bucket, document)
+        .read(&cx.client, &bucket, document)
         .await;
     let (code, what) = match document {
-        Document::Policy => ("NoSuchBucketPolicy", "policy"),
-        Document::PublicAccessBlock => (
+        DocumentKind::Policy => ("NoSuchBucketPolicy", "policy"),
+        DocumentKind::PublicAccessBlock => (
             "NoSuchPublicAccessBlockConfiguration",
             "public access block",
         ),
-        Document::Cors => ("NoSuchCORSConfiguration", "CORS rules"),
-        Document::Lifecycle => ("NoSuchLifecycleConfiguration", "lifecycle rules"),
-        Document::Tags => ("NoSuchTagSet", "tags"),
-        Document::Encryption => (
+        DocumentKind::Acl => unreachable!("a bucket without this document is private"),
+        DocumentKind::Cors => ("NoSuchCORSConfiguration", "CORS rules"),
+        DocumentKind::Lifecycle => ("NoSuchLifecycleConfiguration", "lifecycle rules"),
+        DocumentKind::Tags => ("NoSuchTagSet", "tags"),
+        DocumentKind::Encryption => (
             "ServerSideEncryptionConfigurationNotFoundError",
             "default encryption",
         ),
@@ -41,18 +42,18 @@ pub(crate) async fn read(cx: &Context, name: &str, document: Document) -> S3Resu
 pub(crate) async fn write(
     cx: &Context,
     name: &str,
-    document: Document,
+    document: DocumentKind,
     text: Option<&str>,
 ) -> S3Result<()> {
     let bucket = cx.bucket(name)?;
-    let written =
-        cx.shared
-            .gateway
-            .buckets()
-            .write(&cx.access_key, &cx.peer, &bucket, document, text);
+    let written = cx
+        .shared
+        .gateway
+        .buckets()
+        .write(&cx.client, &bucket, document, text);
     let code = match document {
-        Document::Policy => "MalformedPolicy",
-        Document::Lifecycle => "InvalidArgument",
+        DocumentKind::Policy => "MalformedPolicy",
+        DocumentKind::Lifecycle => "InvalidArgument",
         _ => "InvalidRequest",
     };
     written
@@ -76,7 +77,7 @@ macro_rules! never_set {
     ($($name:ident($input:ident): $code:literal, $what:literal;)*) => {$(
         pub(crate) async fn $name<T>(cx: Context, req: S3Request<dto::$input>) -> S3Result<T> {
             let bucket = cx.bucket(&req.input.bucket)?;
-            cx.require_bucket(&bucket).await?;
+            cx.read_bucket(&bucket).await?;
             Err(absent(&bucket, $code, $what))
         }
     )*};

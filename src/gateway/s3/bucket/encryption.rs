@@ -1,6 +1,6 @@
 //! The default encryption of a bucket, which can only be `AES256`.
 
-use dfs_gateway_server::bucket::Document;
+use dfs_client::access::DocumentKind;
 use s3s::{S3Request, S3Result, dto, s3_error};
 
 use super::documents;
@@ -11,7 +11,7 @@ pub(crate) async fn get_bucket_encryption(
     cx: Context,
     req: S3Request<dto::GetBucketEncryptionInput>,
 ) -> S3Result<dto::GetBucketEncryptionOutput> {
-    let algorithm = documents::read(&cx, &req.input.bucket, Document::Encryption).await?;
+    let algorithm = documents::read(&cx, &req.input.bucket, DocumentKind::Encryption).await?;
     let rules = vec![dto::ServerSideEncryptionRule {
         apply_server_side_encryption_by_default: Some(dto::ServerSideEncryptionByDefault {
             kms_master_key_id: None,
@@ -47,7 +47,13 @@ pub(crate) async fn put_bucket_encryption(
         .is_some_and(|id| !id.is_empty());
     encryption::require_aes256(default.sse_algorithm.as_str(), has_kms_key)?;
     encryption::require_declared("this request", encryption::is_declared(&cx.shared.gateway))?;
-    documents::write(&cx, &req.input.bucket, Document::Encryption, Some(AES256)).await?;
+    documents::write(
+        &cx,
+        &req.input.bucket,
+        DocumentKind::Encryption,
+        Some(AES256),
+    )
+    .await?;
     Ok(dto::PutBucketEncryptionOutput::default())
 }
 
@@ -55,6 +61,6 @@ pub(crate) async fn delete_bucket_encryption(
     cx: Context,
     req: S3Request<dto::DeleteBucketEncryptionInput>,
 ) -> S3Result<dto::DeleteBucketEncryptionOutput> {
-    documents::write(&cx, &req.input.bucket, Document::Encryption, None).await?;
+    documents::write(&cx, &req.input.bucket, DocumentKind::Encryption, None).await?;
     Ok(dto::DeleteBucketEncryptionOutput::default())
 }

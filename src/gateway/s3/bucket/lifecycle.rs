@@ -1,10 +1,10 @@
 //! GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle.
 
+use dfs_client::access::DocumentKind;
 use dfs_client::access::lifecycle::{
     AbortUploads, Conditions, Configuration, Expiration, Filter, NoncurrentExpiration, Rule,
     Status, Tag,
 };
-use dfs_gateway_server::bucket::Document;
 use s3s::{S3Request, S3Result, dto, s3_error};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -18,7 +18,7 @@ pub(crate) async fn get_bucket_lifecycle_configuration(
     cx: Context,
     req: S3Request<dto::GetBucketLifecycleConfigurationInput>,
 ) -> S3Result<dto::GetBucketLifecycleConfigurationOutput> {
-    let text = documents::read(&cx, &req.input.bucket, Document::Lifecycle).await?;
+    let text = documents::read(&cx, &req.input.bucket, DocumentKind::Lifecycle).await?;
     let rules = Configuration::parse(&text)
         .map_err(|error| by_code(&error))?
         .rules;
@@ -39,7 +39,7 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
         .flat_map(|it| it.rules);
     let rules = rules.map(from_xml).collect::<S3Result<_>>()?;
     let text = Configuration { rules }.to_json();
-    documents::write(&cx, &req.input.bucket, Document::Lifecycle, Some(&text)).await?;
+    documents::write(&cx, &req.input.bucket, DocumentKind::Lifecycle, Some(&text)).await?;
     Ok(dto::PutBucketLifecycleConfigurationOutput {
         transition_default_minimum_object_size: Some(default_minimum()),
     })
@@ -49,7 +49,7 @@ pub(crate) async fn delete_bucket_lifecycle(
     cx: Context,
     req: S3Request<dto::DeleteBucketLifecycleInput>,
 ) -> S3Result<dto::DeleteBucketLifecycleOutput> {
-    documents::write(&cx, &req.input.bucket, Document::Lifecycle, None).await?;
+    documents::write(&cx, &req.input.bucket, DocumentKind::Lifecycle, None).await?;
     Ok(dto::DeleteBucketLifecycleOutput::default())
 }
 

@@ -16,6 +16,7 @@ pub(crate) async fn list_buckets(
     cx: Context,
     req: S3Request<dto::ListBucketsInput>,
 ) -> S3Result<dto::ListBucketsOutput> {
+    let signer = cx.signer()?;
     let input = req.input;
     let limit = match input.max_buckets.map(usize::try_from) {
         None => BUCKETS_MAX,
@@ -39,7 +40,7 @@ pub(crate) async fn list_buckets(
     let is_wanted =
         |name: &str| name > after.as_str() && name.starts_with(prefix) && check_bucket_name(name);
 
-    let scope = &cx.access_key.scope().prefix;
+    let scope = &signer.scope().prefix;
     let mut buckets = if cx.shared.directory.is_at_or_below(scope) {
         let after = Name::parse(&after).ok();
         let listed = list(&cx, after, limit + 1, is_wanted).await;
@@ -53,7 +54,7 @@ pub(crate) async fn list_buckets(
     Ok(dto::ListBucketsOutput {
         continuation_token: last.and_then(|bucket| bucket.name.clone()),
         buckets: Some(buckets),
-        owner: Some(cx.owner(cx.access_key.caller().uid)),
+        owner: Some(cx.owner(signer.caller().uid)),
         prefix: input.prefix,
     })
 }

@@ -1,16 +1,16 @@
 //! CreateBucket, HeadBucket and DeleteBucket.
 
+use dfs_client::access::CannedAcl;
 use dfs_client::types::{DfsPath, Versioning};
 use dfs_client::{Code, Error};
 use http::StatusCode;
 use s3s::{S3Request, S3Result, dto, s3_error};
 
-use super::settings::{set_tags, xattrs_for_location};
-use crate::acl::Acl;
+use super::settings::{set_acl, set_tags, xattrs_for_location};
+use crate::acl;
 use crate::context::Context;
 use crate::error::{by_code, not_implemented, to_s3};
 use crate::headers::tags;
-use crate::{access, acl};
 
 /// Creates a bucket. As in AWS's first region, it is no error if the caller owns it already. There
 /// are no regions, so its location is only a label.
@@ -21,8 +21,8 @@ pub(crate) async fn create_bucket(
 ) -> S3Result<dto::CreateBucketOutput> {
     let name = req.input.bucket;
     let bucket = cx.bucket(&name)?;
-    let requested = req.input.acl.and_then(|name| Acl::named(name.as_str()));
-    if requested == Some(Acl::PublicReadWrite) {
+    let requested = acl::of_headers(&req.headers);
+    if requested == Some(CannedAcl::PublicReadWrite) {
         acl::require_public_writes(&cx.shared)?;
     }
     let configuration = req.input.create_bucket_configuration;
@@ -40,7 +40,7 @@ pub(crate) async fn create_bucket(
         .gateway
         .buckets()
         .create(
-            &cx.access_key,
+            &cx.client,
             &bucket,
             xattrs,
             is_locked.then_some(Versioning::Locked(None)),
@@ -66,29 +66,38 @@ pub(crate) async fn create_bucket(
         }
         Err(error) => return Err(by_code(&error)),
     }
-    if !tag_set.is_empty()
-        && let Err(error) = set_tags(&cx, &name, tag_set).await
-    {
+    if let Err(error) = configure(&cx, &name, tag_set, requested).await {
         // This fails if the bucket has a key by now, or the cluster is unavailable.
         if is_new {
             let _ = cx.objects().delete_bucket(&bucket).await;
         }
         return Err(error);
     }
-    // The signature names the directory, which must exist first. `private` does not undo it here,
-    // because rclone sends that before every upload.
-    if let Some(public) = requested.filter(|acl| *acl != Acl::Private) {
-        acl::set_on_bucket(&cx, &bucket, public).await?;
-    }
     let location = Some(format!("/{name}"));
     Ok(dto::CreateBucketOutput { location })
+}
+
+/// `private` does not undo a public ACL here, because rclone sends it before every upload.
+async fn configure(
+    cx: &Context,
+    name: &str,
+    tag_set: dto::TagSet,
+    acl: Option<CannedAcl>,
+) -> S3Result<()> {
+    if !tag_set.is_empty() {
+        set_tags(cx, name, tag_set).await?;
+    }
+    if acl.is_some() {
+        set_acl(cx, name, acl).await?;
+    }
+    Ok(())
 }
 
 /// Fails unless the bucket that could not be created is the caller's. Permission to use it is not
 /// enough, even for an administrator: its owner could read what the caller goes on to store.
 async fn require_own(cx: &Context, bucket: &DfsPath, rejection: &Error) -> S3Result<()> {
     match cx.bucket_owner(bucket).await {
-        Ok(owner) if owner == cx.access_key.caller().uid => Ok(()),
+        Ok(owner) if owner == cx.signer()?.caller().uid => Ok(()),
         Err(error) if error.status_code() == Some(StatusCode::SERVICE_UNAVAILABLE) => Err(error),
         Err(_) if rejection.code == Code::Denied => Err(by_code(rejection)),
         _ => Err(s3_error!(
@@ -102,7 +111,7 @@ pub(crate) async fn head_bucket(
     cx: Context,
     req: S3Request<dto::HeadBucketInput>,
 ) -> S3Result<dto::HeadBucketOutput> {
-    cx.require_bucket(&cx.bucket(&req.input.bucket)?).await?;
+    cx.read_bucket(&cx.bucket(&req.input.bucket)?).await?;
     Ok(dto::HeadBucketOutput::default())
 }
 
@@ -111,7 +120,7 @@ pub(crate) async fn delete_bucket(
     req: S3Request<dto::DeleteBucketInput>,
 ) -> S3Result<dto::DeleteBucketOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
-    let has_documents = access::config(&cx.shared, &bucket).await?.owner.is_some();
+    let has_documents = !cx.shared.config(&bucket).await?.is_empty();
     let deleted = cx.objects().delete_bucket(&bucket).await;
     deleted.map_err(|error| to_s3(error, &bucket))?;
     // They must not apply to the next bucket of this name.

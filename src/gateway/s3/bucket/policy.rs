@@ -1,20 +1,17 @@
-//! Reads and changes the policy and the public access block of a bucket. `access` applies them.
+//! Reads and changes the policy and the public access block of a bucket.
 
-use dfs_gateway_server::bucket::{Document, PublicAccessBlock};
-use dfs_gateway_server::policy::Policy;
+use dfs_client::access::{DocumentKind, PublicAccessBlock};
 use s3s::{S3Request, S3Result, dto};
 
 use super::documents;
-use crate::context::{Context, LEVEL};
-use crate::error::{by_code, not_implemented, to_s3};
-use crate::public::Subject;
-use crate::{access, acl};
+use crate::context::Context;
+use crate::error::{by_code, not_implemented};
 
 pub(crate) async fn get_bucket_policy(
     cx: Context,
     req: S3Request<dto::GetBucketPolicyInput>,
 ) -> S3Result<dto::GetBucketPolicyOutput> {
-    let text = documents::read(&cx, &req.input.bucket, Document::Policy).await?;
+    let text = documents::read(&cx, &req.input.bucket, DocumentKind::Policy).await?;
     Ok(dto::GetBucketPolicyOutput { policy: Some(text) })
 }
 
@@ -26,7 +23,13 @@ pub(crate) async fn put_bucket_policy(
     if input.confirm_remove_self_bucket_access == Some(true) {
         return Err(not_implemented("policies that the owner cannot change"));
     }
-    documents::write(&cx, &input.bucket, Document::Policy, Some(&input.policy)).await?;
+    documents::write(
+        &cx,
+        &input.bucket,
+        DocumentKind::Policy,
+        Some(&input.policy),
+    )
+    .await?;
     Ok(dto::PutBucketPolicyOutput::default())
 }
 
@@ -34,7 +37,7 @@ pub(crate) async fn delete_bucket_policy(
     cx: Context,
     req: S3Request<dto::DeleteBucketPolicyInput>,
 ) -> S3Result<dto::DeleteBucketPolicyOutput> {
-    documents::write(&cx, &req.input.bucket, Document::Policy, None).await?;
+    documents::write(&cx, &req.input.bucket, DocumentKind::Policy, None).await?;
     Ok(dto::DeleteBucketPolicyOutput::default())
 }
 
@@ -44,15 +47,7 @@ pub(crate) async fn get_bucket_policy_status(
     req: S3Request<dto::GetBucketPolicyStatusInput>,
 ) -> S3Result<dto::GetBucketPolicyStatusOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
-    let subject = Subject::bucket(cx.bucket_dir(&bucket).await?.attrs.id);
-    let xattrs = cx.fs().xattrs(&bucket, LEVEL).await;
-    let xattrs = xattrs.map_err(|error| to_s3(error, &bucket))?;
-    let has_public_acl = acl::publisher(&cx.shared, &subject, &xattrs)
-        .await?
-        .is_some();
-    let config = access::config(&cx.shared, &bucket).await?;
-    let is_public = config.policy.as_ref().is_some_and(Policy::is_public)
-        || has_public_acl && !config.block.ignore_public_acls;
+    let is_public = cx.read_bucket(&bucket).await?.is_public;
     Ok(dto::GetBucketPolicyStatusOutput {
         policy_status: Some(dto::PolicyStatus {
             is_public: Some(is_public),
@@ -64,7 +59,7 @@ pub(crate) async fn get_public_access_block(
     cx: Context,
     req: S3Request<dto::GetPublicAccessBlockInput>,
 ) -> S3Result<dto::GetPublicAccessBlockOutput> {
-    let text = documents::read(&cx, &req.input.bucket, Document::PublicAccessBlock).await?;
+    let text = documents::read(&cx, &req.input.bucket, DocumentKind::PublicAccessBlock).await?;
     let block = PublicAccessBlock::parse(&text).map_err(|error| by_code(&error))?;
     Ok(dto::GetPublicAccessBlockOutput {
         public_access_block_configuration: Some(dto::PublicAccessBlockConfiguration {
@@ -90,7 +85,7 @@ pub(crate) async fn put_public_access_block(
     documents::write(
         &cx,
         &req.input.bucket,
-        Document::PublicAccessBlock,
+        DocumentKind::PublicAccessBlock,
         Some(&block.text()),
     )
     .await?;
@@ -101,6 +96,12 @@ pub(crate) async fn delete_public_access_block(
     cx: Context,
     req: S3Request<dto::DeletePublicAccessBlockInput>,
 ) -> S3Result<dto::DeletePublicAccessBlockOutput> {
-    documents::write(&cx, &req.input.bucket, Document::PublicAccessBlock, None).await?;
+    documents::write(
+        &cx,
+        &req.input.bucket,
+        DocumentKind::PublicAccessBlock,
+        None,
+    )
+    .await?;
     Ok(dto::DeletePublicAccessBlockOutput::default())
 }

@@ -1,18 +1,15 @@
 //! The settings of a bucket that clients ask for. Only its ACL and tags can be changed.
 
 use dfs_client::access::tags as bucket_tags;
+use dfs_client::access::{CannedAcl, DocumentKind};
 use dfs_client::types::Xattrs;
-use dfs_gateway_server::bucket::Document;
-use dfs_gateway_server::policy::{Action, Fact, Facts};
 use s3s::{S3Request, S3Result, dto, s3_error};
 
 use super::documents;
-use crate::access::{self, Need};
 use crate::acl;
 use crate::context::{Context, LEVEL};
 use crate::error::{by_code, to_s3};
 use crate::headers::tags;
-use crate::public::Subject;
 
 /// The attribute that holds the location which a bucket was created with.
 const LOCATION_XATTR: &str = "user.s3.location";
@@ -50,10 +47,15 @@ pub(crate) async fn get_bucket_location(
     req: S3Request<dto::GetBucketLocationInput>,
 ) -> S3Result<dto::GetBucketLocationOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
-    let xattrs = match cx.usable_bucket(&bucket).await? {
-        Some(dir) if dir.attrs.xattrs.is_some() => cx.fs().xattrs(&bucket, LEVEL).await,
-        _ => Ok(Xattrs::default()),
-    };
+    cx.read_bucket(&bucket).await?;
+    // The caller may know the location, but perhaps not the other attributes.
+    let xattrs = cx
+        .shared
+        .gateway
+        .node_client()
+        .fs()
+        .xattrs(&bucket, LEVEL)
+        .await;
     let xattrs = xattrs.map_err(|error| to_s3(error, &bucket))?;
     let name = xattrs.0.get(LOCATION_XATTR);
     let name = name.and_then(|name| str::from_utf8(name).ok());
@@ -68,11 +70,9 @@ pub(crate) async fn get_bucket_acl(
     req: S3Request<dto::GetBucketAclInput>,
 ) -> S3Result<dto::GetBucketAclOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
-    let attrs = cx.bucket_dir(&bucket).await?.attrs;
-    let xattrs = cx.fs().xattrs(&bucket, LEVEL).await;
-    let xattrs = xattrs.map_err(|error| to_s3(error, &bucket))?;
-    let subject = Subject::bucket(attrs.id);
-    let (owner, grants) = acl::describe(&cx, attrs.uid, &subject, &xattrs).await?;
+    let info = cx.read_bucket(&bucket).await?;
+    let name = info.documents.get(&DocumentKind::Acl);
+    let (owner, grants) = acl::describe(&cx, info.owner, name.and_then(|it| CannedAcl::named(it)));
     Ok(dto::GetBucketAclOutput {
         grants: Some(grants),
         owner: Some(owner),
@@ -88,19 +88,10 @@ pub(crate) async fn put_bucket_acl(
     let policy = input.access_control_policy.as_ref();
     let bucket = cx.bucket(&input.bucket)?;
     let requested = acl::requested(canned, policy, cx.bucket_owner(&bucket).await?)?;
-    let headers = requested.added_to(req.headers);
-    let need = Need {
-        action: Action::PutBucketAcl,
-        key: None,
-        version: None,
-        facts: Facts {
-            headers: Fact::Known(&headers),
-            object_headers: Fact::Known(&headers),
-            ..Facts::default()
-        },
-    };
-    let cx = access::authorize(&cx, &bucket, &[need]).await?;
-    acl::set_on_bucket(&cx, &bucket, requested).await?;
+    if requested == Some(CannedAcl::PublicReadWrite) {
+        acl::require_public_writes(&cx.shared)?;
+    }
+    set_acl(&cx, &input.bucket, requested).await?;
     Ok(dto::PutBucketAclOutput::default())
 }
 
@@ -108,7 +99,7 @@ pub(crate) async fn get_bucket_tagging(
     cx: Context,
     req: S3Request<dto::GetBucketTaggingInput>,
 ) -> S3Result<dto::GetBucketTaggingOutput> {
-    let text = documents::read(&cx, &req.input.bucket, Document::Tags).await?;
+    let text = documents::read(&cx, &req.input.bucket, DocumentKind::Tags).await?;
     let pairs = bucket_tags::parse(&text).map_err(|error| by_code(&error))?;
     let tag_set = tags::to_set(pairs.into_iter());
     Ok(dto::GetBucketTaggingOutput { tag_set })
@@ -130,12 +121,22 @@ pub(crate) async fn delete_bucket_tagging(
     Ok(dto::DeleteBucketTaggingOutput::default())
 }
 
+pub(super) async fn set_acl(cx: &Context, name: &str, acl: Option<CannedAcl>) -> S3Result<()> {
+    documents::write(
+        &cx.with_acl(acl),
+        name,
+        DocumentKind::Acl,
+        acl.map(CannedAcl::name),
+    )
+    .await
+}
+
 pub(super) async fn set_tags(cx: &Context, name: &str, set: dto::TagSet) -> S3Result<()> {
     let value = tags::from_set(set, tags::BUCKET_TAGS_MAX)?;
     documents::write(
         cx,
         name,
-        Document::Tags,
+        DocumentKind::Tags,
         Some(&bucket_tags::document(&value)),
     )
     .await

@@ -99,7 +99,7 @@ pub(crate) async fn put_object_lock_configuration(
 }
 
 async fn get(cx: &Context, bucket: &DfsPath) -> S3Result<Option<Versioning>> {
-    cx.require_bucket(bucket).await?;
+    cx.read_bucket(bucket).await?;
     cx.versioning(bucket).await
 }
 

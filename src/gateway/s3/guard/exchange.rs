@@ -29,7 +29,7 @@ pub(crate) struct Exchange {
     failure: Mutex<Option<S3Error>>,
     is_authenticated: AtomicBool,
     is_reading_xml: AtomicBool,
-    /// The key that the request is served as, once it has passed the guard.
+    /// The key that has signed the request, once it has passed the guard.
     key: OnceLock<Arc<AccessKey>>,
     /// Covers what s3s holds: the XML body, or the current signed chunk.
     share: Mutex<Option<MemoryPermit>>,
@@ -64,8 +64,10 @@ impl Exchange {
     }
 
     /// Notes that the request has passed the guard. s3s reads an XML body next, if there is one.
-    pub(super) fn admitted(&self, key: &Arc<AccessKey>) {
-        self.key.get_or_init(|| key.clone());
+    pub(super) fn admitted(&self, key: Option<&Arc<AccessKey>>) {
+        if let Some(key) = key {
+            self.key.get_or_init(|| key.clone());
+        }
         self.is_reading_xml.store(true, Ordering::Relaxed);
     }
 
@@ -73,7 +75,7 @@ impl Exchange {
     pub(super) async fn reserve(self: Arc<Self>, bytes: u64) -> S3Result<()> {
         *self.share.lock() = None;
         if bytes > UNRESERVED_BYTES_MAX {
-            let Some(key) = self.key.get().filter(|_| self.is_authenticated()) else {
+            let Some(key) = self.key.get() else {
                 return Err(s3_error!(AccessDenied, "a large body needs a signature"));
             };
             let share = key.reserve(bytes).await;

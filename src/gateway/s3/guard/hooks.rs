@@ -3,29 +3,40 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use dfs_client::Code;
-use dfs_client::types::DfsPath;
+use dfs_client::access::Action;
+use dfs_client::types::{DfsPath, PolicyAction};
+use dfs_client::{Code, RequestContext};
 use dfs_gateway_server::{Key as AccessKey, Peer};
-use http::HeaderValue;
 use http::header::CONTENT_LENGTH;
+use http::{HeaderMap, HeaderValue, Method, Uri};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::host::{S3Host, VirtualHost};
+use s3s::path::S3Path;
 use s3s::{S3Result, s3_error};
 
-use super::authorize::authorize;
 use super::exchange::Exchange;
+use super::facts::{action_of, facts_of};
 use super::rewrite::Verified;
-use super::{operations, xml};
-use crate::access;
+use super::{anonymous, operations, xml};
 use crate::acl;
-use crate::context::{Context, Shared};
-use crate::error::by_code;
+use crate::context::{Context, Shared, not_public};
+use crate::error::{by_code, not_implemented};
+use crate::headers::encryption;
 
 /// Supplies the secret of an access key, and gives each admitted request its [`Context`]. The node
 /// that serves a path checks the permissions.
 #[derive(Clone)]
 pub(crate) struct Access(pub(crate) Arc<Shared>);
+
+/// A request without its body.
+struct Head<'a> {
+    operation: &'a str,
+    method: &'a Method,
+    path: &'a S3Path,
+    uri: &'a Uri,
+    headers: &'a HeaderMap,
+}
 
 impl Access {
     pub(crate) async fn key(&self, id: &str) -> S3Result<Arc<AccessKey>> {
@@ -37,6 +48,68 @@ impl Access {
             ),
             _ => by_code(&error),
         })
+    }
+
+    /// Returns the context of a request that asks only for what is implemented.
+    async fn admit(
+        &self,
+        access_key: Option<Arc<AccessKey>>,
+        peer: Peer,
+        head: Head<'_>,
+    ) -> S3Result<Context> {
+        let Head {
+            operation,
+            method,
+            path,
+            uri,
+            headers,
+        } = head;
+        let gateway = &self.0.gateway;
+        let Some(action) = action_of(operation) else {
+            return Err(access_key.map_or_else(not_public, |_| not_implemented(operation)));
+        };
+        let client = match &access_key {
+            Some(key) => key.client(&peer),
+            None => gateway.anonymous_client(&peer),
+        };
+        let mut cx = Context {
+            access_key,
+            client: client.with_context(RequestContext {
+                facts: Some(facts_of(operation, &peer, uri, headers)),
+                ..RequestContext::default()
+            }),
+            action,
+            lifecycle: None,
+            peer,
+            shared: self.0.clone(),
+        };
+        if cx.access_key.is_none() {
+            Box::pin(anonymous::precheck(&cx, method, path, uri)).await?;
+        }
+        let Some(name) = path.get_bucket_name() else {
+            return operations::check(operation, method, uri, headers).map(|()| cx);
+        };
+        let bucket = cx.bucket(name)?;
+        let config = self.0.config(&bucket).await?;
+        cx.lifecycle.clone_from(&config.lifecycle);
+        let is_declared = encryption::is_declared(gateway);
+        if let Err(error) = encryption::check(operation, headers, config.is_encrypted, is_declared)
+        {
+            // A denial comes first, because this error may describe the bucket.
+            if let (PolicyAction::PutObject, Some(key)) = (action, path.get_object_key()) {
+                Box::pin(cx.precheck(&cx.key(name, key)?, &[Action::Create])).await?;
+            }
+            return Err(error);
+        }
+        operations::check(operation, method, uri, headers)?;
+        if let Some(expected) = headers.get("x-amz-expected-bucket-owner") {
+            require_owner(&cx, &bucket, expected).await?;
+        }
+        if let Some(expected) = headers.get("x-amz-source-expected-bucket-owner") {
+            let (reader, source, _) = cx.source(headers).await?;
+            require_owner(&reader, &source.bucket, expected).await?;
+        }
+        Ok(cx)
     }
 }
 
@@ -72,27 +145,19 @@ impl S3Access for Access {
             None if request.method().is_safe() => None,
             None => acl::require_public_writes(&self.0).map(|()| None)?,
         };
-        let cx = authorize(
-            &self.0,
-            signer,
-            peer,
+        let is_anonymous = signer.is_none();
+        let head = Head {
             operation,
-            request.s3_path(),
+            method: request.method(),
+            path: request.s3_path(),
             uri,
             headers,
-        )
-        .await?;
-        operations::check(operation, request.method(), uri, headers)?;
-        if let Some(expected) = headers.get("x-amz-expected-bucket-owner")
-            && let Some(bucket) = request.s3_path().get_bucket_name()
-        {
-            require_owner(&cx, &cx.bucket(bucket)?, expected).await?;
-        }
-        if let Some(expected) = headers.get("x-amz-source-expected-bucket-owner") {
-            let (reader, source, _) = access::source(&cx, headers).await?;
-            require_owner(&reader, &source.bucket, expected).await?;
-        }
-        exchange.admitted(&cx.access_key);
+        };
+        let cx = match self.admit(signer, peer, head).await {
+            Err(error) if is_anonymous => return Err(anonymous::conceal(error)),
+            admitted => admitted?,
+        };
+        exchange.admitted(cx.access_key.as_ref());
         if operation == "CreateBucket" || xml::outline(operation).is_some() {
             exchange.keep_copy();
         }
@@ -127,7 +192,7 @@ impl Domains {
     }
 
     /// Returns the bucket and the key of a request that s3s has not seen yet, if they are valid.
-    pub(crate) fn path_of<B>(&self, request: &http::Request<B>) -> Option<s3s::path::S3Path> {
+    pub(crate) fn path_of<B>(&self, request: &http::Request<B>) -> Option<S3Path> {
         let host = request.headers().get("host");
         let bucket = host.and_then(|host| self.bucket_in(host.to_str().ok()?));
         let path = percent_encoding::percent_decode_str(request.uri().path());

@@ -9,15 +9,15 @@
 //! - `rewrite`: query names that stand for headers, and dates that s3s cannot parse.
 //! - `form`: turns the upload of an HTML form into a PutObject.
 //! - `operations`, `headers`: what is implemented.
-//! - `anonymous`: the access key for a request without a signature.
-//! - `authorize`: the actions of each operation, for the bucket policy.
+//! - `anonymous`: requests without a signature.
+//! - `facts`: what a bucket policy can test.
 //! - `hooks`: the calls that s3s makes for the secret, the bucket in the host name, and access.
 //! - `fuzz`: the fuzz target for all of these.
 
 mod anonymous;
-mod authorize;
 mod chunks;
 mod exchange;
+mod facts;
 mod form;
 mod fuzz;
 mod headers;
@@ -29,6 +29,7 @@ mod rewrite;
 mod signature;
 mod xml;
 
+pub(crate) use anonymous::conceal;
 pub(crate) use exchange::Exchange;
 pub(crate) use form::Form;
 pub use fuzz::fuzz_request;

@@ -6,15 +6,15 @@ use s3s::{S3Result, s3_error};
 use super::headers;
 use super::query::Query;
 use super::signature::EMPTY_CRC32;
+use crate::acl;
 use crate::body::Payload;
 use crate::error::not_implemented;
 use crate::headers::checksum::Algorithm;
 use crate::headers::conditions;
-use crate::public::{PUBLIC_READ, PUBLIC_READ_WRITE};
 
 /// The most bytes of an XML body: enough for 10,000 parts with checksums, or 1,000 long keys.
 pub(crate) const XML_BYTES_MAX: usize = 4 << 20;
-/// The most bytes of the XML of an ACL, which has at most two grants.
+/// The most bytes of the XML of an ACL, which has at most three grants.
 const ACL_BYTES_MAX: usize = 16 << 10;
 /// The most bytes of any other XML without keys or parts: 50 tags of 384 escaped characters.
 const SETTINGS_BYTES_MAX: usize = 256 << 10;
@@ -138,10 +138,8 @@ pub(super) fn check(
             | "CreateMultipartUpload"
             | "PutObjectAcl"
     );
-    let is_on_bucket = matches!(operation, "CreateBucket" | "PutBucketAcl");
     for (name, value) in headers {
-        let is_public = value == PUBLIC_READ || (is_on_bucket && value == PUBLIC_READ_WRITE);
-        if !(takes_acl && name == "x-amz-acl" && is_public) {
+        if !(takes_acl && name == "x-amz-acl" && acl::named(value.as_bytes()).is_some()) {
             headers::check(name.as_str(), value.as_bytes())?;
         }
     }

@@ -112,18 +112,6 @@ impl Lock {
     }
 }
 
-/// Returns whether a write asks for a retention.
-pub(crate) fn has_retention(headers: &HeaderMap) -> bool {
-    headers.contains_key(MODE) || headers.contains_key(UNTIL)
-}
-
-/// Returns whether a write asks for a legal hold.
-pub(crate) fn has_legal_hold(headers: &HeaderMap) -> bool {
-    headers
-        .get(LEGAL_HOLD)
-        .is_some_and(|it| it != hold_name(false))
-}
-
 /// Returns whether a request asks to bypass governance mode.
 pub(crate) fn has_bypass(headers: &HeaderMap) -> bool {
     let header = headers.get("x-amz-bypass-governance-retention");

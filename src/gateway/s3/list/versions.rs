@@ -106,11 +106,12 @@ async fn number_of_null(cx: &Context, query: &Query, key: &str) -> S3Result<Opti
     let Ok(Key { path, .. }) = Key::parse(query.bucket.clone(), key) else {
         return Ok(None);
     };
-    let versioning = cx.client.versioning();
+    // The number only positions the listing, which needs no right to read the key.
+    let versioning = cx.shared.gateway.node_client().versioning();
     match versioning.stat(&path, Some(VersionId::Null), LEVEL).await {
         Ok(file) => Ok(Some(file.version)),
         Err(error) if error.code == Code::NotFound => Ok(Some(FileVersion(u64::MAX))),
-        Err(error) if matches!(error.code, Code::Denied | Code::Conflict) => Ok(None),
+        Err(error) if error.code == Code::Conflict => Ok(None),
         Err(error) => Err(to_s3(error, &query.bucket)),
     }
 }

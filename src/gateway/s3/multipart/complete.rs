@@ -9,10 +9,10 @@ use crate::multipart::layout::{self, StoredPart};
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::Target;
 use crate::multipart::upload::part_number;
-use crate::{access, expiration, public};
+use crate::{acl, expiration};
 use dfs_client::limits::{MIB, PARTS_MAX};
 use dfs_client::types::{MultipartUpload, S3Checksum, Xattrs};
-use dfs_client::{Code, Completion, Error, PartInfo, Reason};
+use dfs_client::{Code, Completion, Error, NewPublicAcl, PartInfo, Reason};
 use http::HeaderMap;
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::dto::{self, CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart};
@@ -42,7 +42,7 @@ pub(crate) async fn complete_multipart_upload(
 ) -> S3Result<CompleteMultipartUploadOutput> {
     let input = req.input;
     let headers = &req.headers;
-    let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
+    let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
     let listed = input.multipart_upload.as_ref();
     let named = named_parts(
         listed
@@ -83,15 +83,16 @@ async fn commit(
 ) -> S3Result<Result<Completed, Error>> {
     let precondition = conditions::for_write(headers)?;
     let claimed = Checksum::from_headers(headers)?;
-    let listed = cx.objects().list_parts(&target.upload, 0, PARTS_MAX as u16);
+    let reader = cx.reader(None);
+    let listed = reader
+        .objects()
+        .list_parts(&target.upload, 0, PARTS_MAX as u16);
     let (stored, mut xattrs) = match listed.await {
         Ok(page) => (page.parts, page.xattrs),
         Err(error) => return Ok(Err(error)),
     };
-    if xattrs.0.contains_key(public::XATTR) {
-        access::require_public_acls(cx, &target.key.bucket).await?;
-        cx.publish(&mut xattrs, content);
-    }
+    let acl = acl::take_from(&mut xattrs);
+    let cx = if acl.is_some() { &cx.with_acl(acl) } else { cx };
     let lock = Lock::take_from(&mut xattrs)?.starting(cx.now());
     let parts = select(named, &stored)?;
     let size: u128 = parts.iter().map(|part| u128::from(part.size)).sum();
@@ -117,6 +118,7 @@ async fn commit(
         md5: content.md5,
         precondition,
         xattrs,
+        acl: acl.map(|acl| NewPublicAcl::new(acl, &target.key.bucket)),
     };
     let version = cx
         .objects()
@@ -139,7 +141,8 @@ async fn completed_earlier(
     if error.is(Reason::NoSuchMultipartUpload) {
         let path = &target.upload.path;
         let id = target.upload.id;
-        let opened = cx.objects().open(path, None, LEVEL);
+        let reader = cx.reader(None);
+        let opened = reader.objects().open(path, None, LEVEL);
         match opened.await {
             Ok(object) => {
                 let file = object.file();

@@ -28,7 +28,7 @@ pub(crate) async fn list_parts(
     let input = req.input;
     let limit = bounded("max-parts", input.max_parts, ITEMS_MAX)?.unwrap_or(ITEMS_MAX);
     let after = bounded("part-number-marker", input.part_number_marker, u16::MAX)?.unwrap_or(0);
-    let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
+    let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
     let page = match cx.objects().list_parts(&target.upload, after, limit).await {
         Ok(page) => page,
         Err(error) => return Err(target.error(&cx, error).await),
@@ -142,7 +142,7 @@ impl Page<'_> {
             Some(end) => match Key::parse(bucket.clone(), &self.prefix[..=end]) {
                 Ok(dir) => dir.path,
                 // No key has this prefix.
-                Err(_) => return cx.require_bucket(bucket).await,
+                Err(_) => return cx.read_bucket(bucket).await.map(drop),
             },
         };
         let key_start = bucket.as_str().len() + 1;
@@ -152,7 +152,7 @@ impl Page<'_> {
         };
         match cx.objects().visit_multipart_uploads(&top, visit).await {
             Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => {
-                cx.require_bucket(bucket).await
+                cx.explain_missing(bucket).await
             }
             visited => visited.map_err(|error| to_s3(error, bucket)),
         }

@@ -3,11 +3,11 @@
 //! An upload id is 32 hexadecimal digits. Its last byte is the label of the checksum scheme, so that
 //! UploadPart knows what to compute without asking the cluster.
 
-use crate::context::Context;
+use crate::context::{Context, not_public};
 use crate::key::Key;
 use crate::multipart::scheme::Scheme;
 use dfs_client::types::UploadId;
-use dfs_client::{Code, Error, MultipartRef, Reason};
+use dfs_client::{Error, MultipartRef, Reason};
 use hex_simd::AsciiCase;
 use s3s::{S3Error, S3Result};
 
@@ -18,31 +18,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Returns the upload, and the context that may use it. One that the caller has created without
-    /// a policy's Allow is the caller's own, so the permissions of the bucket's owner do not reach it.
-    pub async fn open(
-        mut cx: Context,
-        bucket: &str,
-        key: &str,
-        id: &str,
-    ) -> S3Result<(Context, Target)> {
-        let target = Target::new(&cx, bucket, key, id).await?;
-        if cx.access_key.is_grant()
-            && let Some(own_key) = cx.own_key.clone()
-        {
-            match Box::pin(cx.objects().list_parts(&target.upload, 0, 0)).await {
-                Err(error) if error.code == Code::Denied => cx.act_as(own_key),
-                Err(error) if error.code == Code::Unavailable => {
-                    return Err(target.key.error(error));
-                }
-                _ => {}
-            }
-        }
-        Ok((cx, target))
-    }
-
     /// Parses the names in a request. A malformed id is `NoSuchUpload`, like any unknown one.
-    async fn new(cx: &Context, bucket: &str, key: &str, id: &str) -> S3Result<Target> {
+    pub async fn new(cx: &Context, bucket: &str, key: &str, id: &str) -> S3Result<Target> {
         let key = cx.key(bucket, key)?;
         let bytes = hex_simd::decode_to_vec(id).ok();
         let id = bytes.and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
@@ -52,6 +29,7 @@ impl Target {
                 let upload = MultipartRef { path, id };
                 Ok(Target { key, upload })
             }
+            None if cx.access_key.is_none() => Err(not_public()),
             None => Err(translate(cx, &key, Reason::NoSuchMultipartUpload.at(&path)).await),
         }
     }
@@ -81,7 +59,7 @@ pub(super) fn scheme_of(id: UploadId) -> Option<Scheme> {
 /// The cluster does not tell a missing upload from a missing bucket.
 async fn translate(cx: &Context, key: &Key, error: Error) -> S3Error {
     if error.is(Reason::NoSuchMultipartUpload)
-        && let Err(no_bucket) = cx.require_bucket(&key.bucket).await
+        && let Err(no_bucket) = cx.explain_missing(&key.bucket).await
     {
         return no_bucket;
     }

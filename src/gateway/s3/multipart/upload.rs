@@ -8,7 +8,8 @@ use crate::headers::lock::Lock;
 use crate::headers::{conditions, etag, metadata};
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::{Target, id_text};
-use crate::{access, expiration, public};
+use crate::{acl, expiration};
+use dfs_client::access::Action;
 use dfs_client::limits::PARTS_MAX;
 use dfs_client::types::S3Checksum;
 use dfs_client::{NewLock, PartDigests};
@@ -44,16 +45,22 @@ pub(crate) async fn create_multipart_upload(
     };
     let mut xattrs = metadata::from_request(&req.headers)?;
     let lock = Lock::requested(&req.headers, &key, cx.now())?;
-    if lock.starting(cx.now()) != NewLock::default() {
+    let new_lock = lock.starting(cx.now());
+    // The shard sees the lock and the ACL only once all parts are uploaded.
+    let mut later = Vec::from_iter(new_lock.retention.map(|_| Action::SetRetention));
+    later.extend(new_lock.legal_hold.then_some(Action::SetLegalHold));
+    if let Some(acl) = acl::of_headers(&req.headers) {
+        later.push(Action::Publish);
+        acl::keep_in(acl, &mut xattrs);
+    }
+    if !later.is_empty() {
+        cx.precheck(&key, &later).await?;
+    }
+    if new_lock != NewLock::default() {
         cx.require_object_lock(&key.bucket).await?;
         lock.keep_in(&mut xattrs);
     }
     let label = Scheme::label(scheme);
-    if public::is_requested(&req.headers) {
-        // Complete replaces it with a signature, once the ETag is known.
-        let wanted = public::PUBLIC_READ.into();
-        xattrs.0.insert(public::XATTR.to_owned(), wanted);
-    }
     let created = cx
         .objects()
         .create_multipart(&key.bucket, &key.path, xattrs, label);
@@ -78,7 +85,7 @@ pub(crate) async fn upload_part(
 ) -> S3Result<UploadPartOutput> {
     let input = req.input;
     let number = part_number(input.part_number)?;
-    let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
+    let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
     let algorithm = target.scheme().map(|scheme| scheme.algorithm);
     let (body, verdict) =
         body::verified(input.body, &req.headers, req.trailing_headers, algorithm)?;
@@ -109,8 +116,8 @@ pub(crate) async fn upload_part_copy(
 ) -> S3Result<UploadPartCopyOutput> {
     let input = req.input;
     let number = part_number(input.part_number)?;
-    let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
-    let (reader, from, version) = access::source(&cx, &req.headers).await?;
+    let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
+    let (reader, from, version) = cx.source(&req.headers).await?;
     let source = reader.open_source(&from, version).await?;
     conditions::check_source(&req.headers, source.file())?;
     let range = source_range(input.copy_source_range.as_deref(), source.file().size)?;
@@ -161,7 +168,7 @@ pub(crate) async fn abort_multipart_upload(
     if input.if_match_initiated_time.is_some() {
         return Err(not_implemented("x-amz-if-match-initiated-time"));
     }
-    let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
+    let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
     match cx.objects().abort_multipart(&target.upload).await {
         Ok(()) => Ok(AbortMultipartUploadOutput::default()),
         Err(error) => Err(target.error(&cx, error).await),

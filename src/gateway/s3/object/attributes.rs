@@ -38,18 +38,18 @@ pub(crate) async fn get_object_attributes(
     let key = cx.existing_key(&input.bucket, &input.key).await?;
     let version = etag::parse_version_id(input.version_id.as_deref())?;
     let mut output = dto::GetObjectAttributesOutput::default();
+    // As in AWS, it needs its own action and that of GetObject.
     let (etag, size) = if key.is_marker {
-        let created = cx
-            .marker(&key)
-            .await?
-            .filter(|_| etag::is_null_or_absent(version));
-        let created = created.ok_or_else(|| key.not_found())?;
+        cx.open_marker(&key, version).await?;
+        let marker = cx.as_get_object().open_marker(&key, version).await?;
+        let created = etag::time(marker.attrs.created);
         conditions::TARGET.check(&req.headers, &etag::of_marker(), &created)?;
         output.last_modified = Some(created);
         output.version_id = input.version_id;
         (etag::of_marker(), 0)
     } else {
-        let object = cx.open(&key, version).await?;
+        cx.open(&key, version).await?;
+        let object = cx.as_get_object().open(&key, version).await?;
         let file = object.file();
         let xattrs = object.xattrs();
         conditions::TARGET.check_file(&req.headers, file)?;

@@ -1,21 +1,19 @@
 //! CopyObject. The copy refers to the chunks of its source, so no content moves and any size works.
-//! Only a new checksum, or a copy between two users, makes the gateway read the source.
+//! Only a new checksum makes the gateway read the source.
 
 use dfs_client::types::{Precondition, S3Checksum, Xattrs};
-use dfs_client::{Object, ObjectAttrs, ObjectTarget, OpOutput, TagsWithheld};
-use dfs_gateway_server::policy::{Action, Fact};
+use dfs_client::{Object, ObjectAttrs, ObjectTarget, TagsWithheld};
 use futures::TryStreamExt;
 use http::HeaderMap;
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
-use crate::access::{self, Need};
 use crate::body::{Checks, require_copyable};
 use crate::context::Context;
 use crate::headers::checksum::{Algorithm, Checksum, set_checksum};
 use crate::headers::lock::Lock;
 use crate::headers::{conditions, encryption, etag, metadata, tags};
 use crate::key::Key;
-use crate::{expiration, public};
+use crate::{acl, expiration};
 
 pub(crate) async fn copy_object(
     cx: Context,
@@ -24,7 +22,7 @@ pub(crate) async fn copy_object(
     let input = req.input;
     let headers = &req.headers;
     let key = cx.key(&input.bucket, &input.key)?;
-    let (reader, from, version) = access::source(&cx, headers).await?;
+    let (reader, from, version) = cx.source(headers).await?;
     let precondition = conditions::for_write(headers)?;
     let algorithm = input.checksum_algorithm.as_ref();
     let algorithm = algorithm
@@ -48,7 +46,6 @@ pub(crate) async fn copy_object(
     if from.is_marker && !etag::is_null_or_absent(version) {
         return Err(from.not_found());
     }
-    let is_public = public::is_requested(headers);
     if from.is_marker {
         return copy_marker(&cx, &reader, &from, &key, precondition, replaces, headers).await;
     }
@@ -63,21 +60,14 @@ pub(crate) async fn copy_object(
         xattrs: xattrs_of_copy(source.xattrs(), replaces, headers)?,
         checksum: source.file().attrs.extensions.get(),
         lock: lock.starting(cx.now()),
+        acl: acl::of_headers(headers),
     };
     let expiration = expiration::of_object(&cx, &key, cx.now(), source.file().size, &attrs.xattrs);
-    let cx = authorize_tags(cx, &key, &attrs.xattrs, replaces, headers).await?;
     let mut checksum = metadata::checksum_of(source.file(), source.xattrs());
     let is_new = algorithm.is_some() && algorithm != checksum.as_ref().map(|sum| sum.algorithm);
-    // The ACL names the ETag, which is known before the commit only if it is an MD5.
-    let needs_hash = is_new || (is_public && attrs.checksum.is_none());
-    if needs_hash || !is_same_user(&cx, &reader) {
+    if is_new {
         require_copyable(source.file().size)?;
-    }
-    if needs_hash {
         checksum = rehash(&from, &source, algorithm, &mut attrs).await?;
-    }
-    if let Some(content) = attrs.checksum.filter(|_| is_public) {
-        cx.publish(&mut attrs.xattrs, content);
     }
     // A change of metadata must not bring back content that was replaced meanwhile.
     let is_guarded =
@@ -92,7 +82,7 @@ pub(crate) async fn copy_object(
         },
     };
     let content = attrs.checksum;
-    let copied = store(&cx, &reader, &source, &target, attrs).await;
+    let copied = cx.objects().copy(&source, &target, attrs).await;
     let written = copied.map_err(|error| match key.error(error) {
         error if is_guarded && *error.code() == S3ErrorCode::PreconditionFailed => s3_error!(
             ConditionalRequestConflict,
@@ -109,50 +99,6 @@ pub(crate) async fn copy_object(
     output.expiration = expiration;
     output.version_id = etag::written_id(&written);
     Ok(output)
-}
-
-/// Authorizes the tags that a copy takes from its source, which the guard has not seen.
-async fn authorize_tags(
-    cx: Context,
-    key: &Key,
-    xattrs: &Xattrs,
-    replaces: Replaces,
-    headers: &HeaderMap,
-) -> S3Result<Context> {
-    let tags = tags::encoded(xattrs);
-    if replaces.tags || tags.is_empty() {
-        return Ok(cx);
-    }
-    let name = [key.relative_path(), if key.is_marker { "/" } else { "" }].concat();
-    let mut need = Need::on_object(Action::PutObjectTagging, &name, None, headers);
-    need.facts.object_headers = Fact::Known(headers);
-    need.facts.request_tags = Fact::Known(&tags);
-    let tagger = access::authorize(&cx, &key.bucket, &[need]).await?;
-    // The owner's permissions need an Allow for both actions.
-    Ok(if cx.access_key.is_grant() { tagger } else { cx })
-}
-
-/// Writes the copy. If a policy makes its two sides act as different users, the content passes
-/// through the gateway, because only the user who has opened a chunk may refer to it.
-async fn store(
-    cx: &Context,
-    reader: &Context,
-    source: &Object,
-    target: &ObjectTarget,
-    attrs: ObjectAttrs,
-) -> dfs_client::Result<OpOutput> {
-    if is_same_user(cx, reader) {
-        return cx.objects().copy(source, target, attrs).await;
-    }
-    let size = source.file().size;
-    let body = source.read(0..size)?;
-    cx.objects()
-        .put(target, body, Some(size), || Ok(attrs))
-        .await
-}
-
-fn is_same_user(cx: &Context, reader: &Context) -> bool {
-    reader.access_key.caller().uid == cx.access_key.caller().uid
 }
 
 /// What a copy takes from the request instead of from its source.
@@ -174,11 +120,9 @@ fn is_replace(directive: Option<&str>) -> S3Result<bool> {
 }
 
 /// Returns the attributes of a copy. Only those in `user.*` are copied, since others need privileges.
-/// The ACL is not.
 fn xattrs_of_copy(source: &Xattrs, replaces: Replaces, headers: &HeaderMap) -> S3Result<Xattrs> {
     let mut xattrs = source.clone();
     xattrs.0.retain(|name, _| name.starts_with("user."));
-    xattrs.0.remove(public::XATTR);
     if replaces.metadata {
         xattrs.0.retain(|name, _| !metadata::is_header(name));
         xattrs.0.extend(metadata::from_headers(headers)?.0);
@@ -231,8 +175,7 @@ async fn copy_marker(
     conditions::COPY_SOURCE.require_dates(headers)?;
     conditions::COPY_SOURCE.check(headers, &etag::of_marker(), &created)?;
     let xattrs = xattrs_of_copy(&source.xattrs, replaces, headers)?;
-    let cx = &authorize_tags(cx.clone(), to, &xattrs, replaces, headers).await?;
-    let put = cx.put_marker(to, precondition, xattrs, public::is_requested(headers));
+    let put = cx.put_marker(to, precondition, xattrs, acl::of_headers(headers));
     put.await.map_err(|error| to.error(error))?;
     Ok(output(cx, etag::of_marker(), None))
 }

@@ -3,15 +3,13 @@
 //! unconditional delete of a missing key adds a delete marker.
 
 use dfs_client::Effect;
+use dfs_client::access::Action;
 use dfs_client::types::{Precondition, VersionId};
-use dfs_gateway_server::policy::Action;
 use futures::future::join_all;
 use http::StatusCode;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
-use crate::access::{self, Need};
 use crate::context::Context;
-use crate::error::by_code;
 use crate::headers::{conditions, etag, lock};
 use crate::key::Key;
 
@@ -59,6 +57,7 @@ pub(crate) async fn delete_object(
         bypass_governance: lock::has_bypass(&req.headers),
     };
     let version_id = input.version_id;
+    precheck_anonymous(&cx, &input.bucket, &input.key, version_id.as_deref()).await?;
     let marker_id = delete(
         &cx,
         &input.bucket,
@@ -86,24 +85,13 @@ pub(crate) async fn delete_objects(
             "name 1 to {KEYS_MAX} keys in one request"
         ));
     }
-    let path = cx.bucket(bucket)?;
-    let mut contexts = Vec::new();
+    let cx = &cx;
     for object in &objects {
-        cx.peer
-            .cancellation()
-            .check()
-            .map_err(|error| by_code(&error))?;
-        // `delete` rejects a malformed version.
-        let version = etag::parse_version_id(object.version_id.as_deref()).unwrap_or_default();
-        let need = Need::on_object(Action::DeleteObject, &object.key, version, &req.headers);
-        match access::authorize(&cx, &path, &need.with_bypass(&req.headers)).await {
-            Err(error) if concerns_all_keys(&error) => return Err(error),
-            authorized => contexts.push(authorized),
-        }
+        precheck_anonymous(cx, bucket, &object.key, object.version_id.as_deref()).await?;
     }
     let bypass_governance = lock::has_bypass(&req.headers);
     // The client library combines these into few requests.
-    let deletions = objects.iter().zip(contexts).map(|(object, cx)| async move {
+    let deletions = objects.iter().map(|object| async move {
         let etag = object.e_tag.as_ref().map(dto::ETag::value);
         let expected = Expected {
             etag: etag.map_or(Precondition::Any, conditions::matching),
@@ -112,7 +100,7 @@ pub(crate) async fn delete_objects(
             bypass_governance,
         };
         delete(
-            &cx?,
+            cx,
             bucket,
             &object.key,
             object.version_id.as_deref(),
@@ -148,6 +136,20 @@ pub(crate) async fn delete_objects(
         errors: Some(errors),
         request_charged: None,
     })
+}
+
+/// Keeps a denied request without a signature out of the shard's log.
+async fn precheck_anonymous(
+    cx: &Context,
+    bucket: &str,
+    key: &str,
+    version_id: Option<&str>,
+) -> S3Result<()> {
+    if cx.access_key.is_some() {
+        return Ok(());
+    }
+    let action = version_id.map_or(Action::Delete, |_| Action::Erase);
+    Box::pin(cx.precheck(&cx.key(bucket, key)?, &[action])).await
 }
 
 /// Clients retry a request that gets 503, but not a key that is listed with that error.
@@ -220,12 +222,13 @@ async fn delete_dir_marker(
     expected: Expected,
 ) -> S3Result<()> {
     if !etag::is_null_or_absent(version) {
-        return cx.require_bucket(&key.bucket).await;
+        return cx.stat_bucket(&key.bucket).await.map(drop);
     }
     if expected.etag != Precondition::Any || expected.size.is_some() || expected.modified.is_some()
     {
-        let Some(created) = cx.marker(key).await? else {
-            return Ok(());
+        let created = match cx.open_marker(key, version).await {
+            Err(error) if is_missing(&error) => return Ok(()),
+            marker => etag::time(marker?.attrs.created),
         };
         expected.check(0, &created)?;
         if !holds(expected.etag, &etag::of_marker()) {

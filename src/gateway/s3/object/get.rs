@@ -15,9 +15,10 @@ use crate::context::Context;
 use crate::error::with_header;
 use crate::headers::checksum::Checksum;
 use crate::headers::conditions::{self, Unmet};
+use crate::headers::lock::Lock;
 use crate::headers::{etag, metadata};
 use crate::key::Key;
-use crate::{access, expiration, multipart};
+use crate::{expiration, multipart};
 
 /// What GetObject and HeadObject both ask for.
 struct Query<'a> {
@@ -125,7 +126,10 @@ fn override_headers(uri: &http::Uri, headers: &mut HeaderMap) -> S3Result<()> {
 async fn answer(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
     let mut answer = find(cx, query).await?;
     if let Some(object) = &answer.object {
-        let lock = access::visible_lock(cx, &query.key, object, query.headers).await?;
+        let lock = Lock {
+            retention: object.file().retention().map(|it| (it.mode, it.until)),
+            legal_hold: object.file().has_legal_hold().then_some(true),
+        };
         lock.add_to(&mut answer.headers);
     }
     match conditions::TARGET.check(query.headers, &answer.etag, &answer.modified) {

@@ -9,7 +9,7 @@ use s3s::{S3Request, S3Response, S3Result, dto};
 use crate::context::Context;
 use crate::headers::lock::Lock;
 use crate::headers::{conditions, etag, metadata};
-use crate::{body, expiration, public};
+use crate::{acl, body, expiration};
 
 pub(crate) async fn put_object(
     cx: Context,
@@ -26,7 +26,7 @@ pub(crate) async fn put_object(
         body::verified(req.input.body, &req.headers, req.trailing_headers, None)?
     };
     let size = (!is_form).then(|| body.size());
-    let is_public = public::is_requested(&req.headers);
+    let acl = acl::of_headers(&req.headers);
     if size != Some(0) {
         key.require_file()?;
     }
@@ -35,7 +35,7 @@ pub(crate) async fn put_object(
     let mut version_id = None;
     let stored = if key.is_marker {
         match body.try_for_each(|_| async { Ok(()) }).await {
-            Ok(()) => cx.put_marker(&key, precondition, xattrs, is_public).await,
+            Ok(()) => cx.put_marker(&key, precondition, xattrs, acl).await,
             rejected => rejected,
         }
     } else {
@@ -50,14 +50,12 @@ pub(crate) async fn put_object(
             if let Some(checksum) = &digests.checksum {
                 metadata::set_checksum(&mut xattrs, checksum, content);
             }
-            if is_public {
-                cx.publish(&mut xattrs, content);
-            }
             let checksum = Some(content);
             Ok(ObjectAttrs {
                 xattrs,
                 checksum,
                 lock: lock.starting(cx.now()),
+                acl,
             })
         };
         let put = cx.objects().put(&target, body, size, finish);

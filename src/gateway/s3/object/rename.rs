@@ -1,13 +1,11 @@
 //! RenameObject: the atomic rename of dfs. s3s does not know it, and parses it as PutObject.
 
-use dfs_client::types::{Precondition, Replacement};
-use dfs_client::{CopyRename, Op, OpIds, OpState, Reason, VersioningReason};
-use dfs_gateway_server::policy::{Action, Fact};
+use dfs_client::types::{Kind, Precondition, Replacement};
+use dfs_client::{Code, CopyRename, Op, OpIds, OpState, Reason, VersioningReason};
 use http::HeaderMap;
 use percent_encoding::percent_decode;
-use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
+use s3s::{S3Request, S3Result, dto, s3_error};
 
-use crate::access::{self, Need};
 use crate::context::Context;
 use crate::headers::conditions::{self, RENAME_SOURCE};
 use crate::key::Key;
@@ -33,7 +31,6 @@ pub(crate) async fn rename_object(
     let to = cx.key(bucket, &req.input.key)?;
     from.require_file()?;
     to.require_file()?;
-    let cx = authorize(&cx, &from, &to, headers).await?;
     let target = conditions::for_write(headers)?;
     RENAME_SOURCE.require_dates(headers)?;
     let ids = op_ids(&cx, headers)?;
@@ -93,39 +90,6 @@ pub(crate) async fn rename_object(
     }
 }
 
-/// A rename needs what a copy and a deletion need. The old versions move too, so it also needs the
-/// actions on them that the caller would gain.
-async fn authorize(cx: &Context, from: &Key, to: &Key, headers: &HeaderMap) -> S3Result<Context> {
-    let of_source = |action| Need::on_object(action, from.relative_path(), None, headers);
-    let mut put = Need::on_object(Action::PutObject, to.relative_path(), None, headers);
-    put.facts.request_tags = Fact::Unknown;
-    let tags = access::tags_under_policy(cx, from).await?;
-    let mut needs = vec![
-        of_source(Action::GetObject),
-        of_source(Action::DeleteObject),
-        put,
-    ];
-    if !tags.is_empty() {
-        put.action = Action::PutObjectTagging;
-        put.facts.request_tags = Fact::Known(&tags);
-        needs.push(put);
-    }
-    for action in [Action::GetObjectVersion, Action::DeleteObjectVersion] {
-        if access::gains(cx, action, from, to, headers).await? {
-            needs.push(of_source(action));
-        }
-    }
-    // The versions leave their key, perhaps for one at which a lifecycle rule erases them.
-    let has_policy = access::config(&cx.shared, &to.bucket)
-        .await?
-        .policy
-        .is_some();
-    if has_policy && cx.versioning(&to.bucket).await?.is_some() {
-        needs.push(of_source(Action::DeleteObjectVersion));
-    }
-    access::authorize(cx, &to.bucket, &needs).await
-}
-
 /// Makes `x-amz-client-token` the operation id. Each access key has its own tokens, so that none gets
 /// a result from outside its scope.
 fn op_ids(cx: &Context, headers: &HeaderMap) -> S3Result<OpIds> {
@@ -133,7 +97,7 @@ fn op_ids(cx: &Context, headers: &HeaderMap) -> S3Result<OpIds> {
     match token.map(|token| token.to_str().unwrap_or_default()) {
         None => Ok(OpIds::Automatic),
         Some(token) if (1..=TOKEN_BYTES_MAX).contains(&token.len()) => {
-            Ok(OpIds::Given(format!("{}:{token}", cx.access_key.id())))
+            Ok(OpIds::Given(format!("{}:{token}", cx.signer()?.id())))
         }
         Some(_) => Err(s3_error!(
             InvalidArgument,
@@ -147,7 +111,7 @@ async fn source_condition(cx: &Context, from: &Key, headers: &HeaderMap) -> S3Re
     if !RENAME_SOURCE.any_in(headers) {
         return Ok(Precondition::Any);
     }
-    let object = cx.open(from, None).await?;
+    let object = cx.as_get_object().open(from, None).await?;
     RENAME_SOURCE.check_file(headers, object.file())?;
     Ok(Precondition::Matches(object.file().etag()))
 }
@@ -168,18 +132,18 @@ async fn key_of_source(cx: &Context, bucket: &str, source: &str) -> S3Result<Key
     let Some(key) = key.and_then(|key| key.strip_prefix('/')) else {
         return cx.key(bucket, source);
     };
-    if let Ok(other) = cx.key(bucket, source)
-        && other.path.is_at_or_below(&cx.access_key.scope().prefix)
-    {
-        match cx.open_key(&other, None).await {
-            Ok(_) => {
+    if let Ok(other) = cx.key(bucket, source) {
+        match cx.fs().stat_without_ranges(&other.path).await {
+            Ok(entry) if entry.kind() == Kind::File => {
                 return Err(s3_error!(
                     InvalidArgument,
                     "the source {source:?} can mean two keys; send {key:?}, or put the bucket in front"
                 ));
             }
-            Err(error) if *error.code() == S3ErrorCode::NoSuchKey => {}
-            Err(error) => return Err(error),
+            Err(error) if !matches!(error.code, Code::NotFound | Code::Conflict | Code::Denied) => {
+                return Err(other.error(error));
+            }
+            _ => {}
         }
     }
     cx.key(bucket, key)

@@ -2,11 +2,9 @@
 
 use dfs_client::VersionStep;
 use dfs_client::types::{FileInfo, VersionId};
-use dfs_gateway_server::policy::{Action, Fact};
 use http::HeaderMap;
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
-use crate::access::{self, Need};
 use crate::context::Context;
 use crate::headers::etag;
 use crate::headers::lock::{self, Lock};
@@ -134,7 +132,7 @@ async fn change(
     bucket: &str,
     name: &str,
     id: Option<&str>,
-    mut headers: HeaderMap,
+    headers: HeaderMap,
     lock: Lock,
 ) -> S3Result<()> {
     let key = cx.existing_key(bucket, name).await?;
@@ -142,31 +140,19 @@ async fn change(
     let id = etag::parse_version_id(id)?;
     let retention = lock.starting(cx.now()).retention;
     let bypass_governance = lock::has_bypass(&headers);
-    let (action, step) = match lock.legal_hold {
-        Some(is_held) => (
-            Action::PutObjectLegalHold,
-            VersionStep::SetLegalHold(is_held),
-        ),
-        None => (
-            Action::PutObjectRetention,
-            VersionStep::SetRetention {
-                retention,
-                bypass_governance,
-            },
-        ),
+    let step = match lock.legal_hold {
+        Some(is_held) => VersionStep::SetLegalHold(is_held),
+        None => VersionStep::SetRetention {
+            retention,
+            bypass_governance,
+        },
     };
-    // A policy tests these headers, and the guard has not seen the body.
-    lock.add_to(&mut headers);
-    let mut need = Need::on_object(action, name, id, &headers);
-    need.facts.object_headers = Fact::Known(&headers);
-    let cx = access::authorize(cx, &key.bucket, &need.with_bypass(&headers)).await?;
-    // Change only an object, and only the version whose tags the policy has tested.
-    let must_read = cx.checked_tags.is_some() || cx.is_anonymous;
+    // Change only an object.
     let id = match cx.open(&key, id).await {
         Ok(object) => Some(VersionId::ETag(object.file().content_etag())),
         // Locking needs no read permission, or a user could escape a hold with `chmod`. The shard
         // checks who may lock.
-        Err(error) if *error.code() == S3ErrorCode::AccessDenied && !must_read => id,
+        Err(error) if *error.code() == S3ErrorCode::AccessDenied => id,
         Err(error) => return Err(error),
     };
     cx.change_version(&key, id, step)

@@ -1,19 +1,15 @@
 //! The tags and the ACL of an object.
 
 use bytes::Bytes;
+use dfs_client::access::PublicObject;
 use dfs_client::types::{Precondition, Uid, VersionId, Xattrs};
-use dfs_client::{Reason, VersionStep};
-use dfs_gateway_server::policy::{Action, Fact};
+use dfs_client::{NewPublicAcl, Reason, VersionStep};
 use s3s::{S3Request, S3Result, dto};
 
-use crate::access::{self, Need};
 use crate::acl;
-use crate::acl::Acl;
 use crate::context::Context;
-use crate::error::not_implemented;
 use crate::headers::{etag, tags};
 use crate::key::Key;
-use crate::public::{self, Subject};
 
 pub(crate) async fn get_object_tagging(
     cx: Context,
@@ -37,15 +33,6 @@ pub(crate) async fn put_object_tagging(
     let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
     let version_id = req.input.version_id;
     let value = tags::from_set(req.input.tagging.tag_set, tags::OBJECT_TAGS_MAX)?;
-    let version = etag::parse_version_id(version_id.as_deref())?;
-    let mut need = Need::on_object(
-        Action::PutObjectTagging,
-        &req.input.key,
-        version,
-        &req.headers,
-    );
-    need.facts.request_tags = Fact::Known(&value);
-    let cx = access::authorize(&cx, &key.bucket, &[need]).await?;
     let version_id = set_tags(&cx, &key, version_id.as_deref(), value).await?;
     Ok(dto::PutObjectTaggingOutput { version_id })
 }
@@ -66,7 +53,7 @@ pub(crate) async fn get_object_acl(
 ) -> S3Result<dto::GetObjectAclOutput> {
     let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
     let found = look_up(&cx, &key, req.input.version_id.as_deref()).await?;
-    let (owner, grants) = acl::describe(&cx, found.owner, &found.subject, &found.xattrs).await?;
+    let (owner, grants) = acl::describe(&cx, found.owner, found.public.map(|it| it.acl));
     Ok(dto::GetObjectAclOutput {
         grants: Some(grants),
         owner: Some(owner),
@@ -82,30 +69,28 @@ pub(crate) async fn put_object_acl(
     let key = cx.existing_key(&input.bucket, &input.key).await?;
     let canned = input.acl.as_ref().map(dto::ObjectCannedACL::as_str);
     let found = look_up(&cx, &key, input.version_id.as_deref()).await?;
-    let requested = acl::requested(canned, input.access_control_policy.as_ref(), found.owner)?;
-    if requested == Acl::PublicReadWrite {
-        return Err(not_implemented("public-read-write on an object"));
-    }
-    let headers = requested.added_to(req.headers);
-    let version = etag::parse_version_id(input.version_id.as_deref())?;
-    let mut need = Need::on_object(Action::PutObjectAcl, &input.key, version, &headers);
-    need.facts.object_headers = Fact::Known(&headers);
-    let cx = access::authorize(&cx, &key.bucket, &[need]).await?;
-    let value = if requested == Acl::PublicRead {
-        access::require_public_acls(&cx, &key.bucket).await?;
-        cx.sign(&found.subject)
+    let acl = acl::requested(canned, input.access_control_policy.as_ref(), found.owner)?;
+    let cx = cx.with_acl(acl);
+    let changed = if key.is_marker {
+        // The key is put again with its metadata, which the caller must be able to read.
+        let marker = cx.as_get_object().open_marker(&key, None).await?;
+        cx.put_marker(&key, Precondition::Exists, marker.xattrs, acl)
+            .await
     } else {
-        Bytes::new()
+        let step = VersionStep::SetAcl(acl.map(|acl| NewPublicAcl::new(acl, &key.bucket)));
+        cx.change_version(&key, found.named, step).await
     };
-    set_xattr(&cx, &key, &found, public::XATTR, value).await?;
+    changed.map_err(|error| key.read_error(error))?;
     Ok(dto::PutObjectAclOutput::default())
 }
 
 /// An object or a marker.
 struct ObjectOrMarker {
     owner: Uid,
-    subject: Subject,
+    public: Option<PublicObject>,
     xattrs: Xattrs,
+    /// The version that the request names.
+    named: Option<VersionId>,
     /// Holds until it is replaced.
     same: Precondition,
     /// `None`: the request names no version, and the key is not versioned.
@@ -114,11 +99,13 @@ struct ObjectOrMarker {
 
 async fn look_up(cx: &Context, key: &Key, version_id: Option<&str>) -> S3Result<ObjectOrMarker> {
     let version = etag::parse_version_id(version_id)?;
+    let is_in_force = |public: &PublicObject| key.path.is_at_or_below(&public.bucket);
     if key.is_marker {
         let marker = cx.open_marker(key, version).await?;
         return Ok(ObjectOrMarker {
             owner: marker.attrs.uid,
-            subject: Subject::object(&etag::of_marker()),
+            public: marker.attrs.extensions.get().filter(is_in_force),
+            named: version,
             xattrs: marker.xattrs,
             same: Precondition::Is(marker.attrs.id),
             version_id: version_id.map(str::to_owned),
@@ -128,7 +115,8 @@ async fn look_up(cx: &Context, key: &Key, version_id: Option<&str>) -> S3Result<
     let file = object.file();
     Ok(ObjectOrMarker {
         owner: file.attrs.uid,
-        subject: Subject::object(&etag::of(file)),
+        public: file.attrs.extensions.get().filter(is_in_force),
+        named: version,
         xattrs: object.xattrs().clone(),
         same: Precondition::Matches(file.etag()),
         version_id: etag::shown_id(file, version),
@@ -142,9 +130,11 @@ async fn set_tags(
     version_id: Option<&str>,
     value: Bytes,
 ) -> S3Result<Option<String>> {
-    if key.is_marker || version_id.is_some() || cx.is_versioned(&key.bucket).await {
+    // The read keeps a denied request without a signature out of the shard's log.
+    let must_read = key.is_marker || version_id.is_some() || cx.access_key.is_none();
+    if must_read || cx.is_versioned(&key.bucket).await {
         let found = look_up(cx, key, version_id).await?;
-        set_xattr(cx, key, &found, tags::XATTR, value).await?;
+        store_tags(cx, key, &found, value).await?;
         return Ok(found.version_id);
     }
     match cx
@@ -157,23 +147,19 @@ async fn set_tags(
     }
 }
 
-/// Sets an attribute of the version that was found. An empty value removes it.
-async fn set_xattr(
-    cx: &Context,
-    key: &Key,
-    found: &ObjectOrMarker,
-    name: &str,
-    value: Bytes,
-) -> S3Result<()> {
+/// Sets the tags of the version that was found. An empty value removes them.
+async fn store_tags(cx: &Context, key: &Key, found: &ObjectOrMarker, value: Bytes) -> S3Result<()> {
     if let (Precondition::Matches(version), Some(_)) = (found.same, &found.version_id) {
         let step = VersionStep::SetXattr {
-            name: name.to_owned(),
+            name: tags::XATTR.to_owned(),
             value: (!value.is_empty()).then_some(value),
         };
         let id = Some(VersionId::ETag(version));
         let changed = cx.change_version(key, id, step).await;
         return changed.map_err(|error| key.read_error(error));
     }
-    let stored = cx.set_xattr(&key.path, found.same, name, value).await;
+    let stored = cx
+        .set_xattr(&key.path, found.same, tags::XATTR, value)
+        .await;
     stored.map_err(|error| key.read_error(error))
 }

@@ -1,19 +1,15 @@
-//! Reads, caches and changes the documents of buckets, with the node's own client.
+//! Reads and changes the documents of buckets for a caller, and caches those that a gateway applies
+//! itself. None of the cached ones decides access.
 //!
 //! 1. A request obeys documents whose linearizable read began at most [`LEASE`] before it asked.
-//! 2. A change is acknowledged only [`LEASE`] after its commit, so every later request obeys it.
+//! 2. A change of a cached document is acknowledged only [`LEASE`] after its commit.
 //! 3. A request fails if the documents cannot be read.
 
-use super::config::BucketConfig;
-use super::document::{Binding, Document, LIFECYCLE_RUN_XATTR};
-use crate::key::Key;
-use crate::local_node::LocalNode;
-use crate::peer::Peer;
-use crate::policy::{Action, Facts, Request, Resource, User, Verdict};
-use dfs_client::access::tags;
-use dfs_client::types::{Attrs, DfsPath, Name, Precondition, Versioning, Xattrs};
-use dfs_client::{AttrChanges, Client, Code, DirInfo, EntryInfo, Env, Error, Op, OpIds};
-use dfs_client::{Reason, Result, XattrChange};
+use super::cors::Cors;
+use dfs_client::access::lifecycle::Lifecycle;
+use dfs_client::access::{DocumentKind, tags};
+use dfs_client::types::{DfsPath, Name, Versioning, Xattrs};
+use dfs_client::{BucketInfo, Client, Env, Error, Op, OpIds, Reason, Result};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +27,7 @@ const LEASE_MARGIN: Duration = Duration::from_millis(50);
 const CACHE_BYTES_MAX: u64 = 16 << 20;
 /// What a bucket without documents takes in the cache.
 const ENTRY_BYTES: u64 = 256;
-/// What a wildcard, a variable or an item of a list takes once it is parsed.
+/// What an item of a list takes once it is parsed.
 const ELEMENT_BYTES: usize = 128;
 /// Sizes the tables of the cache, which grow if there are more.
 const BUCKETS_EXPECTED: usize = 256;
@@ -39,10 +35,28 @@ const BUCKETS_EXPECTED: usize = 256;
 /// The buckets, as one gateway sees them.
 pub struct Buckets {
     env: Env,
-    node: Arc<dyn LocalNode>,
     client: Client,
     directory: DfsPath,
     cache: Cache<DfsPath, Arc<Cached>, ByLength>,
+}
+
+/// The documents that a gateway applies itself. The default is that of a bucket without any, or of a
+/// missing one.
+#[derive(Default)]
+pub struct BucketConfig {
+    /// The CORS rules.
+    pub cors: Option<Cors>,
+    /// The bucket has a default encryption.
+    pub is_encrypted: bool,
+    /// The lifecycle rules that are in force.
+    pub lifecycle: Option<Arc<Lifecycle>>,
+}
+
+impl BucketConfig {
+    /// Returns whether the bucket has none of them.
+    pub fn is_empty(&self) -> bool {
+        self.cors.is_none() && !self.is_encrypted && self.lifecycle.is_none()
+    }
 }
 
 struct Cached {
@@ -66,16 +80,10 @@ impl Weighter<DfsPath, Arc<Cached>> for ByLength {
 }
 
 impl Buckets {
-    pub(crate) fn new(
-        env: Env,
-        node: Arc<dyn LocalNode>,
-        client: Client,
-        directory: DfsPath,
-    ) -> Buckets {
+    pub(crate) fn new(env: Env, client: Client, directory: DfsPath) -> Buckets {
         let cache = Cache::with_weighter(BUCKETS_EXPECTED, CACHE_BYTES_MAX, ByLength);
         Buckets {
             env,
-            node,
             client,
             directory,
             cache,
@@ -99,12 +107,12 @@ impl Buckets {
     /// Creates a private bucket, and with the first one the directory of all. Fails with `exists`.
     pub async fn create(
         &self,
-        key: &Key,
+        caller: &Client,
         bucket: &DfsPath,
         xattrs: Xattrs,
         versioning: Option<Versioning>,
     ) -> Result<()> {
-        let objects = key.client.objects();
+        let objects = caller.objects();
         match objects
             .create_bucket(bucket, xattrs.clone(), versioning)
             .await
@@ -125,8 +133,6 @@ impl Buckets {
     /// # Errors
     /// `unavailable` if they cannot be read. The request must then fail.
     pub async fn config(&self, bucket: &DfsPath) -> Result<Arc<BucketConfig>> {
-        // A request that checks thousands of keys must let other tasks run.
-        tokio::task::consume_budget().await;
         let now = self.env.clock.now() + self.env.clock.suspended();
         if let Some(cached) = self.cache.get(bucket) {
             let age = now.saturating_sub(cached.read_at);
@@ -179,184 +185,70 @@ impl Buckets {
         tokio::time::sleep(LEASE + LEASE_MARGIN).await;
     }
 
-    /// Evaluates a bucket's policy for the holder of a key, or for an anonymous caller.
-    pub fn verdict(
-        &self,
-        config: &BucketConfig,
-        key: Option<&Key>,
-        peer: &Peer,
-        action: Action,
-        resource: Resource<'_>,
-        facts: Facts<'_>,
-    ) -> Verdict {
-        let caller = key.map(Key::caller);
-        let request = Request {
-            user: caller.map(|it| User {
-                name: &it.user,
-                uid: it.uid,
-            }),
-            action,
-            resource,
-            address: peer.remote.ip(),
-            is_tls: peer.is_tls,
-            now_seconds: self.env.clock.wall().0.div_euclid(1_000),
-            facts,
-        };
-        config.verdict(&request, caller.is_some_and(|it| it.admin))
-    }
-
-    /// Records a Deny in the audit log, and returns its error.
-    pub fn deny(&self, key: Option<&Key>, peer: &Peer, action: Action, path: &DfsPath) -> Error {
-        let why = format!("the bucket policy denies {}", action.name());
-        let error = Error::new(Code::Denied, why)
-            .at(path)
-            .hint("ask the bucket's owner");
-        self.node.audit(
-            key.map(Key::caller),
-            peer.remote,
-            action.name(),
-            path,
-            Some(&error),
-        );
-        error
-    }
-
     /// Returns the text of a document, if the bucket has it.
     ///
     /// # Errors
-    /// `not_found`; `denied` unless the key may read the whole bucket, or for the policy owns it.
+    /// `not_found`; `denied`.
     pub async fn read(
         &self,
-        key: &Key,
+        caller: &Client,
         bucket: &DfsPath,
-        document: Document,
+        kind: DocumentKind,
     ) -> Result<Option<String>> {
-        let dir = stat(&key.client, bucket).await?;
-        if !owns(key, &dir.attrs) && (document == Document::Policy || !dir.is_readable()) {
-            return Err(not_owner(bucket));
-        }
-        let xattrs = self.client.fs().xattrs_with_documents(bucket).await?;
-        let text = document
-            .find(&xattrs, dir.attrs.id)
-            .map(|(_, text)| text.to_owned());
-        if document != Document::Tags {
-            return Ok(text);
-        }
-        Ok(text.filter(|text| tags::parse(text).is_ok_and(|tags| !tags.is_empty())))
+        let mut info = caller
+            .objects()
+            .bucket(bucket, Some(kind.read_action()))
+            .await?;
+        Ok(info.documents.remove(&kind))
     }
 
     /// Sets or removes a document, and returns once all gateways obey the change.
     ///
     /// # Errors
-    /// `not_found`; `denied` unless the key is the owner's or an administrator's, and may write the
-    /// whole bucket; `usage` if the text is not valid.
+    /// `not_found`; `denied`; `usage` if the text is not valid.
     pub async fn write(
         &self,
-        key: &Key,
-        peer: &Peer,
+        caller: &Client,
         bucket: &DfsPath,
-        document: Document,
-        text: Option<&str>,
+        kind: DocumentKind,
+        mut text: Option<&str>,
     ) -> Result<()> {
-        let stored = Box::pin(self.store(key, bucket, document, text)).await;
-        let action = document.write_action(text.is_none()).name();
-        self.node.audit(
-            Some(key.caller()),
-            peer.remote,
-            action,
-            bucket,
-            stored.as_ref().err(),
-        );
+        if let Some(given) = text {
+            let at_bucket = |error: Error| error.at(bucket);
+            kind.validate(bucket, given).map_err(at_bucket)?;
+            match kind {
+                DocumentKind::Cors => drop(Cors::parse(given).map_err(at_bucket)?),
+                DocumentKind::Tags if tags::parse(given)?.is_empty() => text = None,
+                _ => {}
+            }
+        }
+        let op = Op::SetDocument {
+            path: bucket.clone(),
+            kind,
+            text: text.map(str::to_owned),
+        };
+        caller.fs().change(op, &OpIds::Automatic).await?;
         // Wait even if nothing has changed: an earlier attempt may have just committed.
-        if stored.is_ok() && document != Document::Tags {
+        if BucketInfo::FOR_GATEWAYS.contains(&kind) {
             self.wait_for_leases().await;
         }
-        stored
+        Ok(())
     }
 
-    async fn store(
-        &self,
-        key: &Key,
-        bucket: &DfsPath,
-        document: Document,
-        text: Option<&str>,
-    ) -> Result<()> {
-        let attrs = stat(&key.client, bucket).await?.attrs;
-        if !owns(key, &attrs) || key.is_grant() {
-            return Err(not_owner(bucket));
-        }
-        if key.scope().actions.is_read_only() {
-            let error = Error::new(Code::Denied, "the access key is read-only");
-            return Err(error.hint("use another key"));
-        }
-        let binding = binding(bucket, &attrs);
-        if let Some(text) = text {
-            let config = self.config(bucket).await?;
-            config
-                .validate(binding.name, document, text)
-                .map_err(|error| error.at(bucket))?;
-        }
-        let name = document.xattr();
-        let change = match text {
-            Some(text) => XattrChange::Set {
-                name,
-                value: binding.encode(text),
-            },
-            None => XattrChange::Remove(name),
-        };
-        // New lifecycle rules restart the schedule.
-        let reset = (document == Document::Lifecycle)
-            .then(|| XattrChange::Remove(LIFECYCLE_RUN_XATTR.to_owned()));
-        let ops = Vec::from_iter(
-            reset
-                .into_iter()
-                .chain([change])
-                .map(|change| Op::SetAttrs {
-                    path: bucket.clone(),
-                    precondition: Precondition::Is(attrs.id),
-                    attrs: AttrChanges {
-                        xattrs: Some(Box::new(change)),
-                        ..AttrChanges::default()
-                    },
-                    posix: None,
-                }),
-        );
-        let results = self.client.fs().change_many(ops, &OpIds::Automatic).await?;
-        results.into_iter().try_for_each(|result| match result {
-            Err(error) if error.is(Reason::NoSuchXattr) => Ok(()),
-            result => result.map(drop),
-        })
-    }
-
-    /// Returns the documents and their memory. A bucket without any takes one request.
+    /// Returns the documents, and an estimate of their memory.
     async fn load(&self, bucket: &DfsPath) -> Result<(BucketConfig, u64)> {
-        let mut xattrs = self.client.fs().xattrs_with_documents(bucket).await?;
-        let unenforced = Document::Tags.xattr();
-        xattrs
-            .0
-            .retain(|name, _| Xattrs::is_bucket_document(name) && *name != unenforced);
-        if xattrs.0.is_empty() {
-            return Ok(Default::default());
-        }
-        let attrs = stat(&self.client, bucket).await?.attrs;
-        let mut config = BucketConfig::new(binding(bucket, &attrs), &xattrs);
-        config.is_shared = attrs.mode & 0o011 != 0;
-        Ok((config, parsed_bytes(&xattrs)))
+        let documents = self.client.objects().bucket(bucket, None).await?.documents;
+        let text = |kind| documents.get(&kind);
+        let lifecycle = text(DocumentKind::Lifecycle).and_then(|it| Lifecycle::parse(it).ok());
+        let config = BucketConfig {
+            cors: text(DocumentKind::Cors).and_then(|it| Cors::parse(it).ok()),
+            is_encrypted: text(DocumentKind::Encryption).is_some(),
+            lifecycle: lifecycle.map(Arc::new),
+        };
+        let parsed_bytes = |text: &String| text.len() + text.matches(',').count() * ELEMENT_BYTES;
+        let bytes: usize = documents.values().map(parsed_bytes).sum();
+        Ok((config, bytes as u64))
     }
-}
-
-async fn stat(client: &Client, bucket: &DfsPath) -> Result<DirInfo> {
-    match client.fs().stat_without_ranges(bucket).await? {
-        EntryInfo::Dir(dir) => Ok(dir),
-        other => Err(Reason::NotDir { kind: other.kind() }.at(bucket)),
-    }
-}
-
-/// Estimates the memory of documents once they are parsed.
-fn parsed_bytes(documents: &Xattrs) -> u64 {
-    let bytes = documents.0.values().flatten();
-    let elements = bytes.filter(|byte| b"*?$,".contains(byte)).count();
-    (documents.bytes() + elements * ELEMENT_BYTES) as u64
 }
 
 fn is_no_bucket(error: &Error) -> bool {
@@ -365,23 +257,4 @@ fn is_no_bucket(error: &Error) -> bool {
         error.reason,
         Some(NoSuchEntry | NoSuchAncestor { .. } | NotDir { .. } | AncestorNotDir { .. })
     )
-}
-
-fn binding<'a>(bucket: &'a DfsPath, attrs: &Attrs) -> Binding<'a> {
-    Binding {
-        id: attrs.id,
-        owner: attrs.uid,
-        name: bucket.as_str().rsplit('/').next().unwrap_or_default(),
-    }
-}
-
-fn owns(key: &Key, bucket: &Attrs) -> bool {
-    key.caller().admin || key.caller().uid == bucket.uid
-}
-
-fn not_owner(bucket: &DfsPath) -> Error {
-    let why = "only the bucket's owner or an administrator may do this";
-    Error::new(Code::Denied, why)
-        .at(bucket)
-        .hint("ask the owner")
 }

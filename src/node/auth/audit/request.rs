@@ -85,6 +85,7 @@ fn action(request: &ClientRequest) -> Action {
         R::Versions { .. } | R::StatVersion { .. } => named("versions"),
         R::Lifecycle { .. } => named("lifecycle run"),
         R::Deleted { .. } => named("undelete list"),
+        R::Bucket { action, .. } => named(action.map_or("bucket read", |it| it.name())),
         R::Access { .. } => named("access"),
         R::Snapshots { .. } | R::ShardRoots { .. } => named("snapshot ls"),
         R::FsckPart { path, .. } => named("fsck").at(path),

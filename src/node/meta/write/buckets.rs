@@ -1,9 +1,9 @@
-//! Pure: the leader's checks before it proposes a bucket's document.
+//! Pure: the leader's checks before it proposes a bucket's document or a public ACL.
 
 use crate::caller::Caller;
 use dfs_access::Role;
 use dfs_core::error::{Code, Error, Result};
-use dfs_proto::Op;
+use dfs_proto::{MultipartStep, ObjectStep, Op, VersionStep};
 
 /// Checks the sender and the text of each document. Only a gateway knows which directories are buckets.
 ///
@@ -30,5 +30,41 @@ pub(super) fn admit_bucket_changes(caller: &Caller, ops: &[Op]) -> Result<()> {
 }
 
 fn needs_gateway(op: &Op) -> bool {
-    matches!(op, Op::SetDocument { .. })
+    match op {
+        Op::SetDocument { .. } => true,
+        Op::Object(op) => match &op.step {
+            ObjectStep::Put(object) => object.acl.is_some(),
+            ObjectStep::PutDirMarker { acl, .. }
+            | ObjectStep::Version(_, VersionStep::SetAcl(acl)) => acl.is_some(),
+            _ => false,
+        },
+        Op::Multipart(op) => matches!(&op.step, MultipartStep::Complete(it, _) if it.acl.is_some()),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_access::DocumentKind;
+    use dfs_core::types::DfsPath;
+
+    #[test]
+    fn only_an_administrator_sends_a_document_directly_and_only_a_valid_one() {
+        let admit = |admin, text: &str| {
+            let op = Op::SetDocument {
+                path: DfsPath::parse("/b").unwrap(),
+                kind: DocumentKind::Acl,
+                text: Some(text.to_owned()),
+            };
+            let caller = Caller {
+                admin,
+                ..Caller::first_admin()
+            };
+            admit_bucket_changes(&caller, &[op]).map_err(|error| error.code)
+        };
+        assert_eq!(admit(true, "public-read"), Ok(()));
+        assert_eq!(admit(true, "other"), Err(Code::Usage));
+        assert_eq!(admit(false, "public-read"), Err(Code::Denied));
+    }
 }

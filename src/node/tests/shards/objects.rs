@@ -24,6 +24,7 @@ fn put(at: &str) -> Op {
         checksum: None,
         lock: NewLock::default(),
         imported_from: None,
+        acl: None,
     };
     on_key(at, ObjectStep::Put(object))
 }
@@ -86,6 +87,7 @@ fn a_directory_is_replaced_only_if_its_shards_hold_no_keys() {
             let marker = ObjectStep::PutDirMarker {
                 precondition: Absent,
                 xattrs: Xattrs::default(),
+                acl: None,
             };
             user.change(on_key("/b/d/e/g", marker)).await;
             assert_eq!(rejection(&mut user, put("/b/d")).await, Some(Reason::IsDir));

@@ -52,7 +52,8 @@ pub(crate) fn apply(
         ObjectStep::PutDirMarker {
             precondition,
             xattrs,
-        } => markers::put(batch, caller, op, *precondition, xattrs),
+            acl,
+        } => markers::put(batch, caller, op, *precondition, xattrs, *acl),
         ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit => {
             markers::delete(batch, caller, op)
         }
@@ -80,6 +81,7 @@ fn put(
         fields,
         hash: object.hash,
         lock: object.lock,
+        acl: object.acl,
     };
     write::write_object(batch, caller, location, new, |batch, records, location| {
         write::draft_of(batch, caller, location, records, &object.data)

@@ -3,20 +3,20 @@
 
 use crate::ops::access::Goal;
 use crate::ops::objects::{paths, prune};
-use crate::ops::{access, attrs, dirs};
+use crate::ops::{access, attrs, dirs, public_acl};
 use crate::schema::records::{DirRecord, Entry};
 use crate::schema::reject::{OpError, StepResult, reject};
-use crate::state::attrs::{BUCKET_SETTINGS, apply, authorize, is_hidden_xattr};
+use crate::state::attrs::{apply, authorize, is_hidden_xattr};
 use crate::state::caller::Caller;
 use crate::state::content::blobs;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::settings;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{permission, tags};
-use dfs_access::{Action, Details, Subject};
+use dfs_access::{Action, Details, PublicObject, Subject};
 use dfs_core::error::{AccessReason, Invalid, Reason};
 use dfs_core::types::{DirOrigin, Inode, Kind, Precondition, S3Checksum, Xattrs};
-use dfs_proto::{AttrChanges, Effect, ObjectOp, ObjectStep, OpOutput, XattrChange};
+use dfs_proto::{AttrChanges, Effect, NewPublicAcl, ObjectOp, ObjectStep, OpOutput, XattrChange};
 
 /// The attribute that holds the content type of a key.
 const TYPE_XATTR: &str = "user.mime_type";
@@ -33,6 +33,7 @@ pub(super) fn put(
     op: &ObjectOp,
     wanted: Precondition,
     metadata: &Xattrs,
+    acl: Option<NewPublicAcl>,
 ) -> StepResult<OpOutput> {
     let (location, inode) = match own_root(batch, caller, op)? {
         Some(root) => (None, root),
@@ -47,7 +48,7 @@ pub(super) fn put(
                     let rule = dirs::authorize(batch, caller, &location, tags::among(metadata))?;
                     check(wanted, false)?;
                     let dir = paths::create_dir(batch, caller, &location, DirOrigin::Marker, rule)?;
-                    if !metadata.0.is_empty() {
+                    if !metadata.0.is_empty() || acl.is_some() {
                         set_key(
                             batch,
                             caller,
@@ -55,6 +56,7 @@ pub(super) fn put(
                             dir.inode(),
                             DirOrigin::Marker,
                             Some(metadata),
+                            acl,
                         )?;
                     }
                     return Ok(dir.output(Effect::Changed));
@@ -75,6 +77,9 @@ pub(super) fn put(
     let is_empty = dir.stats.visible_entries() == 0 && dir.stats.junctions == 0;
     let exists = dir.origin == DirOrigin::Marker || dir.origin == DirOrigin::Plain && is_empty;
     check(wanted, exists)?;
+    if acl.is_some() {
+        public_acl::ensure_read_not_forbidden(batch, caller, location.as_ref(), Subject::DirName)?;
+    }
     set_key(
         batch,
         caller,
@@ -82,6 +87,7 @@ pub(super) fn put(
         inode,
         DirOrigin::Marker,
         Some(metadata),
+        acl,
     )
 }
 
@@ -134,7 +140,7 @@ pub(super) fn delete(
         details,
     )?;
     let origin = origin_without_key(batch, caller, op, location.as_ref(), inode)?;
-    let output = set_key(batch, caller, location, inode, origin, None)?;
+    let output = set_key(batch, caller, location, inode, origin, None, None)?;
     prune::prune_upward(batch, caller.wall, inode)?;
     Ok(output)
 }
@@ -214,12 +220,24 @@ fn set_key(
     inode: Inode,
     origin: DirOrigin,
     metadata: Option<&Xattrs>,
+    acl: Option<NewPublicAcl>,
 ) -> StepResult<OpOutput> {
     let mut record = DirRecord {
         origin,
         ..batch.dir(inode)?.clone()
     };
     replace_metadata(batch, caller, location.as_ref(), &mut record, metadata)?;
+    // Only a caller who may replace the metadata changes the ACL.
+    let was_public = record.attrs.extensions.take::<PublicObject>().is_some();
+    let at = location.as_ref();
+    let details = tags::requested(metadata.and_then(tags::among)).into();
+    if metadata.is_some() && (was_public || acl.is_some()) {
+        require(batch, caller, Action::SetXattrs, at, inode, details)?;
+    }
+    if let Some(acl) = acl {
+        let public = public_acl::publish(batch, caller, at, Subject::DirName, details, acl)?;
+        record.attrs.extensions.set(&public);
+    }
     let id = record.attrs.id;
     let is_changed = attrs::change_dir(batch, caller, location, inode, record)?;
     Ok(Entry::Dir { inode, id }.output(attrs::effect(is_changed)))
@@ -248,9 +266,6 @@ fn replace_metadata(
     if new == old {
         return Ok(());
     }
-    let needs_owner = BUCKET_SETTINGS
-        .iter()
-        .any(|name| old.0.get(*name) != new.0.get(*name));
     let changes = AttrChanges {
         xattrs: Some(Box::new(XattrChange::Replace(new))),
         ..AttrChanges::default()
@@ -264,10 +279,6 @@ fn replace_metadata(
         let is_bare = metadata.0.keys().all(|name| name == TYPE_XATTR);
         let is_ignored = is_bare && matches!(denied, OpError::Rejected(_));
         return if is_ignored { Ok(()) } else { Err(denied) };
-    }
-    // `apply` would keep the owner's ACL, which would then publish the caller's metadata.
-    if metadata.is_some() && needs_owner && !caller.counts_as_owner(attrs) {
-        return reject(Reason::NotOwner);
     }
     apply(batch, caller, attrs, Kind::Dir, &changes).map(drop)
 }

@@ -1,7 +1,7 @@
 //! Pure: applies `ObjectStep::Version`, and deletes the objects of versioned trees.
 
 use crate::ops::objects::paths;
-use crate::ops::{access, remove};
+use crate::ops::{access, public_acl, remove};
 use crate::schema::links::clear_links;
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::versioning::Bypass;
@@ -17,7 +17,9 @@ use bytes::Bytes;
 use dfs_access::{Action, Details, Subject};
 use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{FileInfo, Kind, Precondition, SET_ID_BITS, VersionId};
-use dfs_proto::{AttrChanges, Effect, ExpiryState, ObjectOp, OpOutput, VersionStep, XattrChange};
+use dfs_proto::{
+    AttrChanges, Effect, ExpiryState, NewPublicAcl, ObjectOp, OpOutput, VersionStep, XattrChange,
+};
 
 /// One version or delete marker, with the other versions of its name.
 pub(super) struct Selected<'a> {
@@ -98,6 +100,7 @@ pub(super) fn apply(
             selected.store(batch, caller, file)
         }
         VersionStep::SetLegalHold(is_held) => selected.set_legal_hold(batch, caller, is_held),
+        VersionStep::SetAcl(acl) => selected.set_acl(batch, caller, acl),
         VersionStep::SetXattr {
             ref name,
             ref value,
@@ -346,6 +349,24 @@ impl Selected<'_> {
         let mut file = self.lockable(batch, caller, action, details)?;
         object_lock::set_legal_hold(caller, &mut file, is_held);
         self.store(batch, caller, file)
+    }
+
+    fn set_acl(
+        self,
+        batch: &mut WriteBatch<'_>,
+        caller: &Caller<'_>,
+        acl: Option<NewPublicAcl>,
+    ) -> StepResult<OpOutput> {
+        let file = &self.file;
+        let guard = &self.chain.guard_of(batch, file)?;
+        let subject = if self.is_latest() {
+            Subject::File(file)
+        } else {
+            Subject::OldVersion { file, guard }
+        };
+        let mut changed = self.with_content()?;
+        public_acl::replace(batch, caller, self.location, subject, &mut changed, acl)?;
+        self.store(batch, caller, changed)
     }
 
     fn set_xattr(

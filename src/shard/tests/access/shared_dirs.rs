@@ -35,7 +35,7 @@ fn only_the_owner_changes_an_acl_or_the_settings_of_a_bucket() {
     shard.user = bob();
     for op in [
         set_xattr("/b", "system.nfs4_acl", 2),
-        set_xattr("/b", "user.s3.acl", 2),
+        set_xattr("/b", "user.s3.location", 2),
         set_xattr("/b/f", ACL, 2),
         xattr("/b/f", XattrChange::Remove(ACL.into())),
     ] {
@@ -51,25 +51,6 @@ fn only_the_owner_changes_an_acl_or_the_settings_of_a_bucket() {
         assert_eq!(Vec::from_iter(found.keys()), [ACL, "user.text"]);
         assert_eq!(found[ACL][..], [1]);
     }
-}
-
-#[test]
-fn only_the_owner_changes_the_acl_of_a_marker() {
-    let marker = |at, name: &str| {
-        let step = ObjectStep::PutDirMarker {
-            precondition: Supersede,
-            xattrs: Xattrs([(name.into(), "1".into())].into()),
-        };
-        on_key(at, step)
-    };
-    let mut shard = shard_with(&["/b/"]);
-    shard.op(chmod("/b", 0o777));
-    shard.op(marker("/b/public", "user.s3.acl"));
-    shard.op(marker("/b/private", "user.s3.meta.a"));
-    shard.user = bob();
-    shard.rejected_with(marker("/b/public", "user.s3.meta.b"), Reason::NotOwner);
-    shard.rejected_with(marker("/b/private", "user.s3.acl"), Reason::NotOwner);
-    shard.op(marker("/b/private", "user.s3.meta.b"));
 }
 
 #[test]

@@ -21,6 +21,7 @@ fn multipart_operation_encoding_is_stable() {
         md5: [7; 16],
         precondition: Precondition::Supersede,
         xattrs: xattrs(),
+        acl: None,
     };
     let steps = vec![
         MultipartStep::Create {

@@ -36,6 +36,7 @@ fn object_encoding_is_stable() {
             checksum: Some(S3_CHECKSUM),
             lock: super::versioning::lock(),
             imported_from: Some(source),
+            acl: None,
         }),
         ObjectStep::Delete {
             precondition,
@@ -44,6 +45,7 @@ fn object_encoding_is_stable() {
         ObjectStep::PutDirMarker {
             precondition,
             xattrs: xattrs(),
+            acl: None,
         },
         ObjectStep::DeleteDirMarker,
         ObjectStep::DeleteBucket,

@@ -377,6 +377,7 @@ fn a_marker_replaces_only_the_s3_attributes_of_its_directory() {
             PutDirMarker {
                 precondition: Supersede,
                 xattrs: one(name),
+                acl: None,
             },
         )
     };

@@ -1,11 +1,13 @@
 //! Tests the operations on objects. The bucket is `/b`.
 //!
 //! - `changes`: puts, deletes, markers, renames and buckets, with their permissions and locks.
+//! - `documents`: the documents of a bucket, and public ACLs.
 //! - `pruning`: when an implicit directory is dropped.
 //! - `settings`: what keeps the settings of a directory, and what ceilings reject.
 //! - `versions`: erasing versions, against a list.
 
 mod changes;
+mod documents;
 mod pruning;
 mod settings;
 mod versions;
@@ -47,6 +49,7 @@ pub fn put_object(at: &str, text: &str, precondition: Precondition) -> Op {
         checksum: Some(checksum(text)),
         lock: NewLock::default(),
         imported_from: None,
+        acl: None,
     };
     on_key(at, ObjectStep::Put(object))
 }
@@ -73,6 +76,7 @@ fn put_marker(at: &str, precondition: Precondition) -> Op {
         ObjectStep::PutDirMarker {
             precondition,
             xattrs: Xattrs::default(),
+            acl: None,
         },
     )
 }

@@ -142,6 +142,7 @@ fn deleting_a_deep_marker_costs_no_more_than_creating_it() {
         ObjectStep::PutDirMarker {
             precondition,
             xattrs: Xattrs::default(),
+            acl: None,
         },
     );
     let created = cost(&mut shard, vec![put]);

@@ -280,6 +280,7 @@ fn build(paths: Vec<(Vec<String>, Node)>) -> (ShardSet, BTreeSet<String>) {
             DirOrigin::Marker => Some(ObjectStep::PutDirMarker {
                 precondition,
                 xattrs: Xattrs::default(),
+                acl: None,
             }),
             DirOrigin::Implicit => Some(ObjectStep::DeleteDirMarker),
             DirOrigin::Plain => None,

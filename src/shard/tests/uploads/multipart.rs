@@ -54,6 +54,7 @@ fn complete(parts: &[(u16, u8)], precondition: Precondition) -> Op {
         md5: [9; 16],
         precondition,
         xattrs: Xattrs::default(),
+        acl: None,
     };
     step_at(KEY, MultipartStep::Complete(completion, NewLock::default()))
 }

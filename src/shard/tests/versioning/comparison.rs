@@ -259,6 +259,7 @@ impl Comparison {
                 ObjectStep::PutDirMarker {
                     precondition: Supersede,
                     xattrs: Xattrs::default(),
+                    acl: None,
                 },
             ),
             Change::Write { appends, is_posix } => {

@@ -308,6 +308,7 @@ fn a_multipart_upload_gets_its_lock_and_the_default_retention() {
         md5: [0; 16],
         precondition: Supersede,
         xattrs: Xattrs::default(),
+        acl: None,
     };
     let complete = op(MultipartStep::Complete(completion, HELD));
     set.rejects(complete.clone(), V::NoObjectLock);

@@ -181,6 +181,7 @@ async fn complete(
         md5: session.content(id).checksum.md5,
         precondition: session.precondition(condition, Precondition::Supersede),
         xattrs: xattrs_of(id),
+        acl: None,
     };
     let work = async {
         let completed = (session.client).objects().complete_multipart(

@@ -225,7 +225,7 @@ impl Session {
         let work = async {
             self.client
                 .objects()
-                .put_dir_marker(&dir, &at, wanted, Default::default())
+                .put_dir_marker(&dir, &at, wanted, Default::default(), None)
                 .await?;
             Ok(Reply::Done)
         };

@@ -4,7 +4,7 @@ use crate::snapshot::diff::attrs::AttrMapper;
 use crate::snapshot::diff::tree::RemoteTree;
 use crate::sync::{SyncProgress, SyncReport};
 use crate::transfer::report::TreeReport;
-use crate::upload::attrs::{CopiedAttrs, without_public_grant};
+use crate::upload::attrs::CopiedAttrs;
 use dfs_core::limits::WINDOW_BYTES_DEFAULT;
 use dfs_core::types::{DfsPath, WallTime, Xattrs};
 use dfs_proto::EntryInfo;
@@ -76,10 +76,7 @@ pub(crate) struct ApplyReport {
 impl ApplyJob<'_> {
     /// Returns the attributes for the copy of an entry that has these extended attributes.
     pub(super) fn wanted(&self, source: &EntryInfo, xattrs: Xattrs) -> CopiedAttrs {
-        match self.mode {
-            ApplyMode::Clone => self.mapper.wanted(source, without_public_grant(xattrs)),
-            ApplyMode::Rollback(_) | ApplyMode::Mirror(_) => self.mapper.wanted(source, xattrs),
-        }
+        self.mapper.wanted(source, xattrs)
     }
 
     /// Returns whether the directory with this relative path gets the policy of its source.

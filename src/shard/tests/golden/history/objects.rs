@@ -84,6 +84,7 @@ pub fn objects(log: &mut Recorder) {
         let step = ObjectStep::PutDirMarker {
             precondition: Supersede,
             xattrs: metadata(),
+            acl: None,
         };
         log.op(&format!("put {key}/ with metadata"), on_key(key, step));
     }
@@ -272,6 +273,7 @@ fn import(precondition: Precondition) -> Op {
         checksum: Some(CHECKSUM),
         lock: NewLock::default(),
         imported_from: Some(source),
+        acl: None,
     };
     on_key("/b/imported", ObjectStep::Put(object))
 }
@@ -282,6 +284,7 @@ fn put_marker(at: &str, precondition: Precondition) -> Op {
         ObjectStep::PutDirMarker {
             precondition,
             xattrs: Xattrs::default(),
+            acl: None,
         },
     )
 }
@@ -319,6 +322,7 @@ fn completion(parts: &[u16]) -> Completion {
         md5: [9; 16],
         precondition: Supersede,
         xattrs: metadata(),
+        acl: None,
     }
 }
 

@@ -260,6 +260,7 @@ fn the_parts_of_all_uploads_count_and_a_completion_adds_nothing() {
         set.op(multipart(2, part(40)));
         let completion = Completion {
             parts: vec![(1, [0; 16])],
+            acl: None,
             md5: [0; 16],
             precondition: Supersede,
             xattrs: Xattrs::default(),
