@@ -100,7 +100,7 @@ if is_selected console; then want_browser; fi
 need_e2e_tools "${groups[@]}"
 
 set_up "$profile"
-if is_selected python; then stage_python_package; fi
+if is_selected python || is_selected mount; then stage_python_package; fi
 # Other users must be able to reach the mount points.
 chmod 711 "$work"
 if [[ -n ${E2E_UNSHARED:-} && -c /dev/fuse ]]; then share_fuse_device; fi

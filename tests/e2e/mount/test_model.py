@@ -12,6 +12,7 @@ import pytest
 from e2e.harness import until
 
 from .model import VersionedRunner
+from .model.access_runner import AccessRunner
 from .model.versioned_runner import SCENARIO_WEIGHTS
 from .model.workload import LOCK_WEIGHTS, VERSIONING_WEIGHTS, WEIGHTS
 
@@ -69,3 +70,14 @@ def test_long_run(runner):
     runner.expire_old_versions()
     runner.compare_contents()
     print(runner.succeeded)
+
+
+@pytest.mark.seconds(900)
+@pytest.mark.parametrize(("seed", "episodes"), [(0, 4), pytest.param(FIRST_SEED, 30, marks=pytest.mark.slow)])
+def test_each_action_has_one_verdict_and_no_way_around_it(new_cluster, new_mount, seed, episodes):
+    runner = AccessRunner(new_cluster(), new_mount, seed)
+    for _ in range(episodes):
+        runner.run_episode()
+    print(runner.verdicts, runner.succeeded)
+    assert {(False, "statement"), (True, "author"), (True, "permissions")} <= runner.verdicts.keys()
+    assert runner.succeeded["rename"]

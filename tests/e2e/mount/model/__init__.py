@@ -7,6 +7,7 @@
 | `workload` | chooses the operations and their arguments from a seed |
 | `runner` | runs each operation on both, and compares the results and the trees |
 | `versioned_tree`, `versioned_runner` | what changes once the bucket has versioning or Object Lock |
+| `access_rules`, `access_runner` | a second model and its runner, for policies, ACLs and lifecycle rules |
 
 To add an operation, add a method of its name to `Tree`, to `Workload`, and to each interface that
 supports it, and give it a weight in `workload.WEIGHTS`.

@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 
 from botocore.exceptions import ClientError
 
-from e2e.harness import RENAME_EXCHANGE, RENAME_NOREPLACE, opened, renameat2, versions
+from e2e.harness import RENAME_EXCHANGE, RENAME_NOREPLACE, opened, renameat2
 
 from .tree import Rejected
 from .versioned_tree import YEARS
@@ -44,11 +44,15 @@ class Interface:
         return getattr(self, operation)(*args)
 
     def remote(self, path):
-        return "/".join(("/s3", self.bucket, *path))
+        """Without a `bucket`, the path starts with one."""
+        return "/".join(filter(None, ("/s3", self.bucket, *path)))
 
     def _version(self, path, age):
         """Looks a version up as the administrator. Age 0 is the current one."""
-        return versions(self.cluster, self.remote(path))[age]
+        response = self.cluster.api("GET", f"/v1/versions{self.remote(path)}")
+        if response.status != 200:
+            raise Rejected(response.json()["code"])
+        return response.json()["versions"][age]
 
     def _found(self, entries, errors):
         def path_of(item):
@@ -314,8 +318,11 @@ class S3(Interface):
         self.client = cluster.s3(node, key)
 
     def _send(self, method, path, **fields):
+        return self._call(method, Bucket=self.bucket, Key="/".join(path), **fields)
+
+    def _call(self, method, **fields):
         try:
-            return getattr(self.client, method)(Bucket=self.bucket, Key="/".join(path), **fields)
+            return getattr(self.client, method)(**fields)
         except ClientError as error:
             code = error.response["Error"]["Code"]
             raise Rejected(self._CODES.get(code, code)) from error
