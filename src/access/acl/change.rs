@@ -2,6 +2,7 @@
 
 use super::list::{Acl, AclEntry, AclKind, AclTag, ENTRIES_MAX};
 use super::pair::Acls;
+use super::text::rights_text;
 use dfs_core::codec;
 use dfs_core::error::AclReason;
 use dfs_core::types::Kind;
@@ -35,6 +36,30 @@ pub struct AclEdit {
     /// The new rights for each tag; `None` removes the entry.
     #[serde(deserialize_with = "codec::at_most::<_, _, ENTRIES_MAX>")]
     entries: Vec<(AclTag, Option<u16>)>,
+}
+
+impl AclChange {
+    /// Describes it for the audit log, such as `modify user:1000:r-x`. An entry without rights is removed.
+    /// `None`: it changes nothing.
+    pub fn text(&self) -> Option<String> {
+        let (verb, entries) = match self {
+            AclChange::Keep => return None,
+            AclChange::Replace(None) => return Some("remove".into()),
+            AclChange::Replace(Some(acl)) => {
+                let entries = acl.entries().iter().map(|it| (it.tag, Some(it.rights)));
+                ("set", entries.collect())
+            }
+            AclChange::Edit(edit) if edit.resets => ("reset", edit.entries.clone()),
+            AclChange::Edit(edit) => ("modify", edit.entries.clone()),
+        };
+        let mut text = verb.to_owned();
+        for (tag, rights) in entries {
+            let id = tag.id().map(|id| id.to_string()).unwrap_or_default();
+            let rights = rights.map(rights_text).unwrap_or_default();
+            text += &format!(" {}:{id}:{rights}", tag.class());
+        }
+        Some(text)
+    }
 }
 
 impl AclChanges {

@@ -30,6 +30,8 @@ def test_every_bypass_and_change_of_permissions_is_recorded(new_cluster):
     names = [str(number) for number in range(count)]
     objects = [{"Key": it, "VersionId": s3.put_object(Bucket=bucket, Key=it)["VersionId"]} for it in names]
     cluster.dfs(*login, "chmod", "640", f"/s3/{bucket}/*")
+    s3.put_object(Bucket=bucket, Key="public", ACL="public-read")
+    cluster.dfs(*login, "acl", "set", "user:0:r", f"/s3/{bucket}/public")
     s3.delete_objects(Bucket=bucket, Delete={"Objects": objects}, BypassGovernanceRetention=True)
     put_policy(s3, bucket, rule("Allow", "*", "GetObject", "/*"))
 
@@ -37,7 +39,8 @@ def test_every_bypass_and_change_of_permissions_is_recorded(new_cluster):
     assert [it["action"] for it in lines[:-1]] == ["version erase"] * count
     assert lines[-1]["path"] == f"/s3/{bucket}"
     assert {(it["user"], it["client"], it["outcome"]) for it in lines} == {("ann", "127.0.0.1", "ok")}
-    assert [it["args"] for it in final_lines(cluster, "permissions.log")] == [{"mode": "0640"}] * count
+    acls = [{"acl": "public-read"}, {"access_acl": "modify user:0:r--"}]
+    assert [it["args"] for it in final_lines(cluster, "permissions.log")] == [{"mode": "0640"}] * count + acls
 
 
 def test_all_access_below_an_audited_directory_is_recorded(new_cluster):

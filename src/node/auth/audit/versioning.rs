@@ -29,10 +29,7 @@ pub(super) fn of_step(id: Option<VersionId>, step: &VersionStep) -> Action {
             bypass_governance, ..
         } => return of_erasure(id, bypass_governance),
         VersionStep::SetXattr { .. } => return Action::new("attributes set").with(args),
-        VersionStep::SetAcl(wanted) => {
-            args["acl"] = json!(wanted.map_or("private", |it| it.acl.name()));
-            "s3:PutObjectAcl"
-        }
+        VersionStep::SetAcl(_) => "s3:PutObjectAcl",
         // Any client can send this step, so it must not be a way to erase without a record.
         VersionStep::Expire { .. } => EXPIRE,
         VersionStep::SetLegalHold(true) => HOLD,
