@@ -277,6 +277,7 @@ fn validate_replacement(
     };
     if replace == Replacement::Exchange {
         access::move_away(batch, caller, target, replaced, changes_parent)?;
+        settings::ensure_may_unlink(batch, caller, target, replaced)?;
         return junctions::before_change(batch, replaced);
     }
     access::unlink(batch, caller, target, replaced)?;
