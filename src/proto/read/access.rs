@@ -2,7 +2,7 @@
 
 use dfs_access::{Action, Facts, Rule, Verdict};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, Extension, FileInfo, Kind, Retention};
+use dfs_core::types::{DfsPath, Extension, FileId, FileInfo, Generation, Kind, Retention};
 use serde::{Deserialize, Serialize};
 
 /// The actions of one request, which has no reason to repeat one.
@@ -36,6 +36,8 @@ pub struct AccessReport {
     /// the verdict.
     pub retention: Option<Retention>,
     pub has_legal_hold: bool,
+    /// The content by whose tags a policy may have decided.
+    pub content: Option<(FileId, Generation)>,
 }
 
 impl AccessReport {

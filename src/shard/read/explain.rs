@@ -106,6 +106,9 @@ impl AccessQuery {
                 .get::<Retention>()
                 .filter(|it| it.is_active(user.time.into(), time));
             report.has_legal_hold = shown.contains::<LegalHold>();
+            if asker.ancestors.test_existing_tags() && asker.may_see_etag(&chain.latest)? {
+                report.content = Some((chain.latest.attrs.id, chain.latest.generation()));
+            }
         }
         Ok(report)
     }

@@ -68,8 +68,13 @@ impl Inodes {
                 .access(&path, &wanted, AccessFor::Caller)
                 .await?;
             report.ensure_allowed(&path)?;
-            // The verdict on a free name says nothing about the tags of the file that had it.
-            if report.kind != Some(stat.kind) {
+            // The verdict on a free name or on a replacement says nothing about the tags of this content.
+            let is_replaced = self.role() != RequestedRole::User
+                && mask & libc::R_OK != 0
+                && report
+                    .content
+                    .is_some_and(|it| it != (stat.id, stat.generation));
+            if report.kind != Some(stat.kind) || is_replaced {
                 return Err(Reason::StalePath.at(&path));
             }
             Ok(())
