@@ -135,11 +135,8 @@ impl Caller {
         let Some(key) = &self.key else {
             return self.context.anonymous_scope.clone();
         };
-        // `rpc::key_scope` keeps a key whose prefix is in a snapshot within that snapshot.
-        let prefix = &key.scope.prefix;
-        let home = prefix.split_snapshot().map(|it| it.dir);
         Some(Scope {
-            prefix: home.unwrap_or_else(|| prefix.clone()),
+            prefix: key.scope.prefix.clone(),
             actions: key.scope.actions,
         })
     }

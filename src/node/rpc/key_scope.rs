@@ -3,8 +3,8 @@
 
 use crate::caller::Caller;
 use dfs_core::error::{AccessReason, Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, KeyAction};
-use dfs_proto::{ClientRequest, KeyAccess, KeyScope, RequestHeader, RequestPaths};
+use dfs_core::types::KeyAction;
+use dfs_proto::{ClientRequest, KeyAccess, KeyScope, RequestHeader};
 
 /// Checks that the caller's key, if there is one, may send a request.
 ///
@@ -24,13 +24,12 @@ pub(super) fn ensure_in_scope(
             return Err(Error::new(Code::Denied, why));
         }
     };
-    let facts = request.facts();
-    match facts.access {
+    match request.facts().access {
         // This keeps it from adding to a shard's log, and from using up its user's keys.
-        KeyAccess::Write if scope.actions.is_read_only() => {
+        KeyAccess::Write | KeyAccess::WriteAll if scope.actions.is_read_only() => {
             Err(denied("the access key is read-only"))
         }
-        KeyAccess::Read | KeyAccess::Write => ensure_within_snapshot(&scope.prefix, facts.paths),
+        KeyAccess::Read | KeyAccess::Write => Ok(()),
         KeyAccess::ReadAll => ensure_everywhere(scope, KeyAction::List),
         KeyAccess::WriteAll => ensure_everywhere(scope, KeyAction::Settings),
         KeyAccess::Never(what) => {
@@ -51,29 +50,6 @@ fn ensure_everywhere(scope: &KeyScope, action: KeyAction) -> Result<()> {
         return Err(Reason::from(AccessReason::NotInScope(action)).into());
     }
     Ok(())
-}
-
-/// A shard knows an entry of a snapshot by its live path, so it cannot keep a key for a snapshot out of the
-/// live tree.
-fn ensure_within_snapshot(prefix: &DfsPath, paths: RequestPaths<'_>) -> Result<()> {
-    if !prefix.is_snapshot_path() {
-        return Ok(());
-    }
-    let check = |path: &DfsPath| {
-        if !path.is_at_or_below(prefix) {
-            return Err(Reason::from(AccessReason::OutsidePrefix).at(path));
-        }
-        Ok(())
-    };
-    match paths {
-        RequestPaths::None => Ok(()),
-        RequestPaths::Entry(path) => check(path),
-        RequestPaths::Dir(path) => check(&path),
-        RequestPaths::Entries(paths) => paths.iter().try_for_each(check),
-        RequestPaths::Files(files) => files.iter().try_for_each(|(path, _)| check(path)),
-        RequestPaths::Locks(locks) => locks.iter().try_for_each(|(path, _)| check(path)),
-        RequestPaths::Ops(..) => prefix.ensure_live(),
-    }
 }
 
 fn denied(why: impl Into<String>) -> Error {

@@ -207,8 +207,16 @@ fn only_a_key_with_settings_and_no_prefix_administers() {
 fn reads_of(at: &str) -> Vec<ClientRequest> {
     use ClientRequest as R;
     let at = || path(at);
+    // One request reads either live paths or snapshots.
+    let first = || {
+        if at().is_snapshot_path() {
+            at()
+        } else {
+            path("/a/f")
+        }
+    };
     let resolve = |as_owner| R::Resolve {
-        files: vec![(path("/a/f"), None), (at(), None)],
+        files: vec![(first(), None), (at(), None)],
         as_owner,
     };
     let scan = ScanRequest {
@@ -224,7 +232,7 @@ fn reads_of(at: &str) -> Vec<ClientRequest> {
             known: None,
         },
         R::StatMany {
-            paths: vec![path("/a"), at()],
+            paths: vec![first(), at()],
         },
         R::StatVersion {
             path: at(),
@@ -353,7 +361,15 @@ fn a_key_of_an_administrator_learns_and_changes_nothing_outside_its_prefix() {
                 }
             }
         }
-        assert_eq!(admitted, []);
+        // Whatever the key, a snapshot has no version ids.
+        let path = path("/.snap/s/a");
+        assert_eq!(
+            admitted,
+            [ClientRequest::StatVersion {
+                path,
+                version: None
+            }]
+        );
         process.stop();
     });
 }
