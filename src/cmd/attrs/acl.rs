@@ -27,11 +27,11 @@ const SET_EXAMPLES: &str = "\
 dfs acl set user:ann:rw /docs/report.pdf
 
 # Share a tree with a group, including what is created in it later
-dfs acl set -R group:staff:rwX,default:group:staff:rwX /projects/atlas";
+dfs acl set -r group:staff:rwX,default:group:staff:rwX /projects/atlas";
 
 const RM_EXAMPLES: &str = "\
 # Remove the entries of one user from a tree
-dfs acl rm -R user:ann,default:user:ann /projects/atlas
+dfs acl rm -r user:ann,default:user:ann /projects/atlas
 
 # Leave only the mode
 dfs acl rm all /docs/report.pdf";
@@ -77,7 +77,7 @@ enum AclVerb {
 #[derive(clap::Args)]
 struct Change {
     /// Also change everything below each directory
-    #[arg(short = 'R', long)]
+    #[arg(short, short_alias = 'R', long)]
     recursive: bool,
     #[command(flatten)]
     op: OpFlag,
