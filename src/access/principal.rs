@@ -146,7 +146,7 @@ pub struct Facts {
     /// Only those that the request's operation acts on. A client could add others to meet a condition.
     /// `None`: the value is too long, so a condition on it holds for a Deny and not for an Allow.
     pub headers: BTreeMap<HeaderFact, Option<String>>,
-    /// The gateway reveals only as much of what it reads as this action does, so a policy judges its
+    /// The gateway reveals only as much of what it reads as this action does, so a policy treats its
     /// reads as this action. GetObjectAcl, for example, must open the object.
     pub reads_for: Option<PolicyAction>,
 }

@@ -178,13 +178,10 @@ fn headers() -> Vec<RequestHeader> {
             since: SHARD_INDEX,
         },
         key: Some("app/5".into()),
-        context: dfs_proto::RequestContext {
-            role: dfs_proto::RequestedRole::Anonymous,
-            facts: Some(dfs_access::Facts::default()),
-        },
         holder: Some(holder),
         ..RequestHeader::for_shard(GroupId(2))
     };
+    full.context.facts = Some(dfs_access::Facts::default());
     full.extensions.set(&holder);
     let levels = [
         ReadLevel::Linearizable,
@@ -199,6 +196,7 @@ fn headers() -> Vec<RequestHeader> {
 }
 
 fn namespace_requests() -> Vec<ClientRequest> {
+    let feature_level = FeatureLevel::OLDEST;
     let mutate = ClientRequest::Mutate {
         shard: GroupId::FIRST,
         mutation: request_of(1, ops()).mutation,
@@ -206,9 +204,7 @@ fn namespace_requests() -> Vec<ClientRequest> {
         ack: Ack::Quorum,
     };
     vec![
-        ClientRequest::Hello {
-            feature_level: FeatureLevel::OLDEST,
-        },
+        ClientRequest::Hello { feature_level },
         ClientRequest::MutateMany(vec![mutate.encode()]),
         mutate,
         ClientRequest::Stat {

@@ -95,7 +95,7 @@ impl Payer {
     pub(crate) fn of(caller: &Caller) -> Payer {
         let (uid, is_admin) = match &caller.context.role {
             Role::SharedMount(local) => (local.user.uid, local.user.admin),
-            // The rules are a user's, whoever runs them.
+            // The rules are a user's, also if a node runs them.
             Role::Lifecycle => (caller.uid, false),
             Role::User | Role::Anonymous | Role::Node => (caller.uid, caller.admin),
         };

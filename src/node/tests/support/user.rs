@@ -89,7 +89,10 @@ impl User {
     pub async fn mutate(&self, mutation: &Mutation, proofs: &[Proof]) -> Result<Vec<OpResult>> {
         let dir = match &mutation.ops[0] {
             // The attributes of a shard's root are in that shard.
-            op @ (Op::SetAttrs { .. } | Op::Snapshot(_) | Op::Object(_))
+            op @ (Op::SetAttrs { .. }
+            | Op::SetDocument { .. }
+            | Op::Snapshot(_)
+            | Op::Object(_))
                 if op.facts().enters_dir =>
             {
                 op.path().cloned()

@@ -4,7 +4,7 @@ use super::values::{ETAG, POLICY, S3_CHECKSUM, extents, name, time, xattrs};
 use super::{golden_variants, leases, posix, snapshot_ops};
 use crate::testing::path;
 use dfs_access::{Acl, AclKind};
-use dfs_core::error::{Code, Invalid, Reason, WatchEnd};
+use dfs_core::error::{AccessReason, AclReason, Code, Invalid, Reason, WatchEnd};
 use dfs_core::types::{
     ChunkHash, Compression, FileId, FileVersion, Gid, GroupId, Inode, Kind, OpSeq, Precondition,
     Redundancy, Replacement, Revision, Special, Uid, UploadId,
@@ -281,6 +281,10 @@ fn reason_encoding_is_stable() {
             Reason::SeparatesLinks,
         ],
         super::delegations::REASONS.to_vec(),
+        vec![
+            AccessReason::TrashAboveCeiling { ms_max: 2 }.into(),
+            AclReason::AsXattr.into(),
+        ],
     ]
     .concat();
     golden_variants("reasons", reasons.into_iter().map(Detail).collect());

@@ -1,8 +1,8 @@
 //! The requests and responses about snapshots, which nodes and clients of different versions exchange.
 
 use super::values::name;
-use crate::read::ResolvedContent;
 use crate::read::as_of::{Coverage, SnapshotAnswer, SnapshotPart, SnapshotQuery};
+use crate::read::{AccessQuery, ResolvedContent};
 use crate::testing::{ann, path};
 use crate::txn::query::{Query, Response};
 use crate::txn::snapshot::SnapshotState;
@@ -147,6 +147,10 @@ fn the_encoding_of_reads_is_stable() {
             limit: 4,
             attrs: true,
         },
+        SnapshotQuery::Access(Box::new(AccessQuery {
+            actions: dfs_access::Action::ALL.to_vec(),
+            other: Some(ann()),
+        })),
     ];
     super::golden_variants("snapshot-read-queries", queries);
     let file = super::values::file();
@@ -170,6 +174,7 @@ fn the_encoding_of_reads_is_stable() {
         })),
         SnapshotAnswer::Xattrs(Xattrs::default()),
         SnapshotAnswer::Policies(vec![(path("/c"), Policy::default())]),
+        SnapshotAnswer::Access(Box::default()),
     ];
     super::golden_variants("snapshot-read-answers", answers);
 }

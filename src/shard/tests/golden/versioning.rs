@@ -138,6 +138,10 @@ fn versioning_operation_encoding_is_stable() {
             name: "user.a".into(),
             value: Some("b".into()),
         },
+        VersionStep::SetAcl(Some(dfs_proto::NewPublicAcl {
+            acl: dfs_access::CannedAcl::AuthenticatedRead,
+            bucket_depth: 2,
+        })),
     ];
     golden_variants("version-steps", steps);
     golden_variants("versioning-reasons", reasons());

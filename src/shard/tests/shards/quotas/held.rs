@@ -278,10 +278,10 @@ fn the_parts_of_all_uploads_count_and_a_completion_adds_nothing() {
 fn empty_uploads_are_bounded_by_the_limit_on_entries() {
     let mut set = ShardSet::with(&["/q"], &[]);
     set.as_admin(set_quota("/q", entries(2)));
-    let request = set
-        .client
-        .atomic((0..1_002).map(create_multipart).collect());
-    set.send(FIRST, &request);
+    for uploads in [0..501, 501..1_002] {
+        let request = set.client.request(uploads.map(create_multipart).collect());
+        set.send(FIRST, &request);
+    }
     assert_eq!(set.excess(create_multipart(1_002)), (TOP, 2));
 }
 
