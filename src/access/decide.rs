@@ -21,6 +21,7 @@ use crate::statements::PolicyQuery;
 use crate::target::{Subject, Target};
 use crate::verdict::{Rule, Verdict};
 use dfs_core::error::AccessReason;
+use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{KeyAction, PolicyAction};
 
 /// Decides whether a principal may take an action, in a bounded number of steps.
@@ -171,7 +172,10 @@ impl Decision<'_> {
         so_far: Check,
         steps: &mut u64,
     ) -> Result<Check, Verdict> {
-        let Some(policy) = bucket.policy() else {
+        let Some(policy) = bucket
+            .policy()
+            .filter(|_| !self.is_admin_in_snapshot_above(bucket))
+        else {
             return Ok(so_far);
         };
         let needs_grant = so_far.is_err() && self.accepts_grants();
@@ -207,6 +211,25 @@ impl Decision<'_> {
             }),
             _ => Ok(so_far),
         }
+    }
+
+    /// A bucket's owner must not be able to stop the backup or the mirror of a larger tree. This caller
+    /// could remove the policy anyway.
+    fn is_admin_in_snapshot_above(&self, bucket: &Bucket) -> bool {
+        let Principal {
+            user, role, scope, ..
+        } = self.principal;
+        let is_above = |path| {
+            bucket
+                .split(path)
+                .0
+                .split('/')
+                .any(|name| name == SNAPSHOTS_NAME)
+        };
+        user.admin
+            && *role == Role::User
+            && scope.is_none()
+            && self.target.details.snapshot_path.is_some_and(is_above)
     }
 
     fn by_s3_acl(&self) -> Option<Rule> {

@@ -74,3 +74,18 @@ fn the_start_of_encoded_settings_finds_their_cached_documents() {
     in_bucket(0o755, &settings);
     assert_eq!(complete(), Some(settings));
 }
+
+#[test]
+fn no_policy_stops_an_administrators_backup_of_a_larger_tree() {
+    let text = super::fixtures::policy(&["Deny * s3:* b/*"]);
+    let ancestors = in_bucket(0o755, &documents(&ann(), &[(DocumentKind::Policy, &text)]));
+    let may_read = |user: &crate::Principal, path| {
+        let mut target = Target::new("/b/f", &ancestors, Subject::Name);
+        target.details.snapshot_path = path;
+        decide(user, Action::Read, &target).is_allowed()
+    };
+    assert!(may_read(&admin(), Some("/.snap/s/b/f")));
+    assert!(!may_read(&ann(), Some("/.snap/s/b/f")));
+    assert!(!may_read(&admin(), Some("/b/.snap/s/f")));
+    assert!(!may_read(&admin(), None));
+}
