@@ -187,17 +187,20 @@ impl Decision<'_> {
         } else {
             bucket.allows(self.target.ceilings())
         };
-        let query = PolicyQuery {
-            principal: self.principal,
-            target: self.target,
-            bucket,
-            policy,
-            allows,
-            steps,
+        let mut effect_with = |allows| {
+            let query = PolicyQuery {
+                principal: self.principal,
+                target: self.target,
+                bucket,
+                policy,
+                allows,
+                steps,
+            };
+            query.effect_on(self.action)
         };
         let depth = bucket.depth;
         let deny = |number, why| Err(Verdict::deny(Rule::Statement { depth, number }, why));
-        match (query.effect_on(self.action), author) {
+        match (effect_with(allows), author) {
             (Some((_, Effect::TooCostly)), _) => deny(0, AccessReason::PolicyTooCostly),
             (Some((action, Effect::Deny(statement))), _) => {
                 deny(statement, AccessReason::PolicyDenies { action, statement })
@@ -209,6 +212,15 @@ impl Decision<'_> {
                     ..denied
                 }),
             }),
+            _ if needs_grant && allows != Allows::All => {
+                Ok(so_far.map_err(|denied| match effect_with(Allows::All) {
+                    Some((_, Effect::Allow(number))) => Verdict {
+                        rule: Rule::Suspended { depth, number },
+                        ..denied
+                    },
+                    _ => denied,
+                }))
+            }
             _ => Ok(so_far),
         }
     }

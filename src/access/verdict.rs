@@ -78,6 +78,9 @@ pub enum Rule {
     PublicAccessBlock,
     /// The lifecycle rules of a bucket.
     Lifecycle,
+    /// This Allow would apply, but is not in force: it is public where that is forbidden, or the bucket has
+    /// another owner or name.
+    Suspended { depth: usize, number: u16 },
 }
 
 impl Rule {

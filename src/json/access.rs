@@ -172,9 +172,9 @@ impl RuleJson {
         names: &AccountNames,
     ) -> RuleJson {
         let (depth, statement) = match rule {
-            Rule::Statement { depth, number } | Rule::BeyondAuthor { depth, number } => {
-                (Some(depth), (number > 0).then_some(number))
-            }
+            Rule::Statement { depth, number }
+            | Rule::BeyondAuthor { depth, number }
+            | Rule::Suspended { depth, number } => (Some(depth), (number > 0).then_some(number)),
             Rule::Permissions { depth, .. } | Rule::Owner { depth } | Rule::BucketAcl { depth } => {
                 (Some(depth), None)
             }
@@ -246,6 +246,12 @@ fn describe_rule(
         Rule::BeyondAuthor { .. } => (
             "beyond_author",
             format!("{source} allows it, but its author may not"),
+        ),
+        Rule::Suspended { .. } => (
+            "suspended",
+            format!(
+                "{source} is not in force: public access is blocked, or the bucket has a new owner or name"
+            ),
         ),
         Rule::BucketAcl { .. } => ("bucket_acl", format!("the S3 ACL of the bucket {source}")),
         Rule::ObjectAcl => ("object_acl", "the S3 ACL of the object".into()),

@@ -16,7 +16,7 @@ const LONG_FILES: &[(&str, usize)] = &[
     ("src/shard/ops/write.rs", 550),
 ];
 
-/// Modules in one folder. `x.rs` and `x/` are one module; `lib.rs` and `mod.rs` are none.
+/// Modules in one folder. `x.rs` and `x/` are one module; `lib.rs`, `main.rs` and `mod.rs` are none.
 const FOLDER_MODULES_MAX: usize = 22;
 
 /// What a file that starts with `//! Pure:` may not use.
@@ -70,7 +70,7 @@ fn folders_stay_small() {
     for path in files.keys() {
         for (at, _) in path.match_indices('/') {
             let name = path[at + 1..].split(['/', '.']).next().unwrap();
-            if name != "lib" && name != "mod" {
+            if !["lib", "main", "mod"].contains(&name) {
                 folders.entry(&path[..at]).or_default().insert(name);
             }
         }

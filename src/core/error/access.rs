@@ -101,7 +101,7 @@ impl AccessReason {
     pub(super) fn hint(self) -> &'static str {
         match self {
             Self::OutsidePrefix | Self::NotInScope(_) => "use another key, or an identity",
-            Self::PolicyDenies { .. } => "ask the bucket's owner",
+            Self::PolicyDenies { .. } => "the bucket's owner can change the policy",
             Self::PolicyTooCostly => "ask the bucket's owner to use fewer wildcards",
             Self::NotPublic => "sign the request; `dfs key create` makes an access key",
             Self::PublicAccessForbidden | Self::SnapshotsForbidden | Self::OnlyAdmin => {
@@ -121,7 +121,7 @@ impl AccessReason {
             Self::AuditedPath => "ask an administrator to run `dfs audit rm` first",
             Self::PublicAccessBlocked => "change the public access block first",
             Self::NotInLockGroup => {
-                "ask an administrator to run `dfs group add object-lock` and `dfs user set USER --add-group object-lock`"
+                "ask an administrator to run `dfs group create object-lock` and `dfs user set USER --add-group object-lock`"
             }
             Self::NoLifecycleRules => "set the rules again if the bucket has another name or owner",
         }

@@ -383,7 +383,7 @@ fn hint(reason: Reason) -> Option<String> {
             "use an administrator's identity"
         }
         R::NoSearchPermission { .. } | R::NoReadPermission | R::NoWritePermission => {
-            "`dfs stat` shows its owner and mode, and `dfs whoami` your groups"
+            "`dfs access` shows what you may do there, and why"
         }
         R::NoParentWritePermission => {
             "use a directory that you may write to, or ask its owner or an administrator"
