@@ -21,6 +21,8 @@ pub(super) struct Condition {
     needs_all: bool,
     /// The result for a request without the key.
     if_absent: bool,
+    /// Its networks count as the public, because the policy names too many addresses in all.
+    pub(super) is_among_many: bool,
 }
 
 enum Key {
@@ -78,6 +80,7 @@ impl Condition {
             is_negated,
             needs_all,
             if_absent,
+            is_among_many: false,
         })
     }
 
@@ -135,7 +138,7 @@ impl Condition {
     ) -> Option<bool> {
         matcher.charge(CONDITION_STEPS);
         match (&self.key, &self.test) {
-            (_, Test::Address(networks)) if networks.iter().all(Network::is_small) => {
+            (_, Test::Address(networks)) if self.are_small(networks) => {
                 matcher.charge(networks.len());
                 Some(self.is_negated)
             }
@@ -166,11 +169,22 @@ impl Condition {
         matches!(self.key, Key::ExistingTag(_))
     }
 
+    pub(super) fn networks(&self) -> &[Network] {
+        match &self.test {
+            Test::Address(networks) => networks,
+            _ => &[],
+        }
+    }
+
+    fn are_small(&self, networks: &[Network]) -> bool {
+        !self.is_among_many && networks.iter().all(|it| it.size().is_some())
+    }
+
     /// Returns whether only given users or small networks meet the condition.
     pub(super) fn excludes_public(&self) -> bool {
         match (&self.key, &self.test) {
             _ if self.is_negated || self.if_absent => false,
-            (_, Test::Address(networks)) => networks.iter().all(Network::is_small),
+            (_, Test::Address(networks)) => self.are_small(networks),
             (Key::UserName | Key::UserId, Test::Text(names)) => names.iter().all(Pattern::is_fixed),
             _ => false,
         }
@@ -374,7 +388,8 @@ fn parse_date(text: &str) -> Option<i64> {
 }
 
 /// Addresses in CIDR notation.
-struct Network {
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Network {
     address: IpAddr,
     prefix_bits: u32,
 }
@@ -406,8 +421,11 @@ impl Network {
         common_bits >= self.prefix_bits
     }
 
-    /// AWS takes a larger network for the public.
-    fn is_small(&self) -> bool {
-        self.prefix_bits >= if self.address.is_ipv4() { 8 } else { 32 }
+    /// Returns its IPv4 addresses, or its IPv6 sites of /56. `None`: it is larger than /8 or /32, which
+    /// AWS takes for the public.
+    pub(super) fn size(&self) -> Option<u64> {
+        let unit: u32 = if self.address.is_ipv4() { 32 } else { 56 };
+        let bits = unit.saturating_sub(self.prefix_bits);
+        (bits <= 24).then(|| 1 << bits)
     }
 }

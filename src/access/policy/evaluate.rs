@@ -6,6 +6,10 @@ use super::request::{KeyMove, Request, Resource};
 use super::statement::Statement;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::PolicyAction;
+use std::collections::BTreeSet;
+
+/// The addresses that a policy may name and still be private: four networks of /8.
+const PRIVATE_ADDRESSES_MAX: u64 = 4 << 24;
 
 /// A valid bucket policy.
 pub struct Policy {
@@ -42,8 +46,9 @@ impl Policy {
     /// # Errors
     /// `usage` if any element is malformed or not supported, or names another bucket.
     pub fn parse(text: &str, bucket: &str) -> Result<Policy> {
-        let statements = parse_statements(text, bucket)
+        let mut statements = parse_statements(text, bucket)
             .map_err(|why| Error::usage(format!("the policy is not valid ({why})")))?;
+        note_many_networks(&mut statements);
         Ok(Policy {
             bucket: bucket.to_owned(),
             tests_existing_tags: statements.iter().any(Statement::tests_existing_tags),
@@ -169,6 +174,16 @@ impl Policy {
     /// Returns whether an effect can depend on the object's tags.
     pub fn tests_existing_tags(&self) -> bool {
         self.tests_existing_tags
+    }
+}
+
+/// Otherwise a list of small networks could cover all addresses, and evade a block of public access.
+fn note_many_networks(statements: &mut [Statement]) {
+    let conditions = Vec::from_iter(statements.iter_mut().flat_map(|it| &mut it.conditions));
+    let networks = BTreeSet::from_iter(conditions.iter().flat_map(|it| it.networks()).copied());
+    let addresses: u64 = networks.iter().filter_map(|it| it.size()).sum();
+    for condition in conditions {
+        condition.is_among_many = addresses > PRIVATE_ADDRESSES_MAX;
     }
 }
 

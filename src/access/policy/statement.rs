@@ -18,7 +18,7 @@ pub(super) struct Statement {
     resources: Vec<Pattern>,
     /// The element is `NotResource`.
     excludes_resources: bool,
-    conditions: Vec<Condition>,
+    pub(super) conditions: Vec<Condition>,
 }
 
 #[derive(PartialEq)]

@@ -288,3 +288,11 @@ fn all_short_patterns_match_as_defined() {
         }
     }
 }
+
+#[test]
+fn many_small_networks_are_the_public() {
+    let from =
+        |first| json!({"Condition": {"IpAddress": {"aws:SourceIp": format!("{first}.0.0.0/8")}}});
+    assert!(parse(&[1, 2, 3, 4, 5].map(from)).unwrap().is_public());
+    assert!(!parse(&[10; 5].map(from)).unwrap().is_public());
+}
