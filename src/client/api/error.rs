@@ -1,6 +1,6 @@
 //! Pure: classifies errors for retries, and converts them into the errors that callers see.
 
-use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
+use dfs_core::error::{AccessReason, Code, Error, Reason, Result, VersioningReason};
 use dfs_core::types::{DfsPath, GroupId};
 
 /// Returns true for failures that a retry may resolve.
@@ -47,7 +47,11 @@ pub(crate) fn is_gone_or_hidden(error: &Error) -> bool {
 pub fn lacks_permission(error: &Error) -> bool {
     matches!(
         error.reason,
-        Some(Reason::NoReadPermission | Reason::NoSearchPermission { .. })
+        Some(
+            Reason::NoReadPermission
+                | Reason::NoSearchPermission { .. }
+                | Reason::Access(AccessReason::PolicyDenies { .. } | AccessReason::PolicyTooCostly)
+        )
     )
 }
 

@@ -8,7 +8,7 @@ use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, StagedTree};
 use crate::txn::plan::{CrossRename, Plan};
 use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::error::{AccessReason, Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Kind, Replacement, Uid};
 use dfs_proto::{Op, Rejection};
 use dfs_shard::schema::command::{Principal, Request};
@@ -305,7 +305,11 @@ impl Transfers<'_> {
     /// Makes a directory a shard, so that it can move as a junction. That shows its path to all
     /// users, so the user must be able to reach it now, whatever a batch would do first.
     async fn split_off(&self, owner: GroupId, path: &DfsPath) -> Result<()> {
-        if let Some(reason @ Reason::NoSearchPermission { .. }) = self.denial(owner, path).await? {
+        if let Some(
+            reason @ (Reason::NoSearchPermission { .. }
+            | Reason::Access(AccessReason::OutsidePrefix)),
+        ) = self.denial(owner, path).await?
+        {
             return Err(reason.at(path));
         }
         match self.coordinator.split_shard(path.clone(), self.user).await {
