@@ -1,7 +1,7 @@
 //! RenameObject: the atomic rename of dfs. s3s does not know it, and parses it as PutObject.
 
-use dfs_client::types::{Kind, Precondition, Replacement};
-use dfs_client::{Code, CopyRename, Op, OpIds, OpState, Reason, VersioningReason};
+use dfs_client::types::{Kind, Precondition, Replacement, Xattrs};
+use dfs_client::{Code, CopyRename, MultipartRef, Op, OpIds, OpState, Reason, VersioningReason};
 use http::HeaderMap;
 use percent_encoding::percent_decode;
 use s3s::{S3Request, S3Result, dto, s3_error};
@@ -79,7 +79,7 @@ pub(crate) async fn rename_object(
             ids: &ids,
             index: 0,
         };
-        renamed = cx.fs().rename_by_copy(copy).await.map(drop);
+        renamed = Box::pin(move_by_copy(&cx, &to, copy)).await;
     }
     match renamed {
         Ok(()) => Ok(dto::PutObjectOutput::default()),
@@ -88,6 +88,26 @@ pub(crate) async fn rename_object(
         }
         Err(error) => Err(to.error(error)),
     }
+}
+
+/// The copy is an atomic batch, which creates no prefixes. If those of the target are missing, an empty
+/// upload creates them, and keeps them from being pruned meanwhile.
+async fn move_by_copy(cx: &Context, to: &Key, copy: CopyRename<'_>) -> dfs_client::Result<()> {
+    let objects = cx.objects();
+    let parent = to.path.parent().unwrap_or_else(|| to.bucket.clone());
+    match cx.fs().stat_without_ranges(&parent).await {
+        Err(error) if error.code == Code::NotFound => {}
+        _ => return cx.fs().rename_by_copy(copy).await.map(drop),
+    }
+    let id = objects
+        .create_multipart(&to.bucket, &to.path, Xattrs::default(), 0)
+        .await?;
+    let moved = cx.fs().rename_by_copy(copy).await;
+    let path = to.path.clone();
+    if let Err(error) = objects.abort_multipart(&MultipartRef { path, id }).await {
+        tracing::debug!(%error, "the upload stays until it expires");
+    }
+    moved.map(drop)
 }
 
 /// Makes `x-amz-client-token` the operation id. Each access key has its own tokens, so that none gets
