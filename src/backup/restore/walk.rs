@@ -119,6 +119,8 @@ impl BackupWalk {
             .into_iter()
             .map(|(name, value)| (name, value.0));
         let mut xattrs = Xattrs(xattrs.collect());
+        // In a backup of 0.31, this is the signature that has published an object in its cluster.
+        xattrs.0.remove("user.s3.acl");
         let mut mode = entry.mode;
         // A backup may hold any value under the name of an ACL, which must not cost its file.
         let acls = Acls::take_from(&mut xattrs).unwrap_or_else(|_| {
