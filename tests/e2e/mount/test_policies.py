@@ -89,3 +89,12 @@ def test_a_local_user_cannot_take_history_along_through_a_shared_mount(cluster, 
     assert len(versions(cluster, f"{remote}/own/f")) == 1
     marker, *kept = versions(cluster, f"{remote}/team/f")
     assert (marker["kind"], marker["author"], len(kept)) == ("delete_marker", "1001", 2)
+
+
+def test_a_conflict_under_a_policy_leaves_no_copy_in_the_bucket(cluster, s3, bucket, shared, new_mount):
+    put_policy(s3, bucket, "Deny", "GetObject")
+    fd = os.open(new_mount(remote=shared).path / "f", os.O_WRONLY)
+    os.pwrite(fd, b"T", 0)
+    s3.put_object(Bucket=bucket, Key="f", Body=b"other")
+    assert errno_of(os.close, fd)
+    assert cluster.dfs("ls", shared).stdout.split() == [b"f"]

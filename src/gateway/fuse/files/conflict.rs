@@ -94,6 +94,12 @@ impl Files {
     }
 
     async fn save_in_cluster(&self, file: &OpenFile, content: &mut Content) -> Result<()> {
+        let stat = file.view.lock().stat.clone();
+        if self.inodes.is_under_policy(&stat) {
+            let why =
+                "a bucket policy could open its content under another name, or without its tags";
+            return Err(Error::new(Code::Denied, why).at(content.handle.path()));
+        }
         if content.is_on_copy {
             match content.handle.commit().await {
                 // The copy itself was changed or removed.
