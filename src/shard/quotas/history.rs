@@ -12,7 +12,7 @@ use crate::schema::keys;
 use crate::schema::quotas::{self, Allowance, AllowanceId, HistoryItem, QuotaTask};
 use crate::schema::records::{Deleted, Entry, decode};
 use crate::schema::reject::{WALK_MAX, unreachable_dir};
-use crate::schema::usage::{VersionBytes, counted_bytes};
+use crate::schema::usage::{VersionBytes, charged_user, counted_bytes};
 use crate::state::intents::is_removed;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{resolve, versions};
@@ -298,6 +298,9 @@ impl Review {
         let Some(user) = row.user.filter(|_| is_in_trash) else {
             return Ok(None);
         };
+        // Otherwise a user could escape the quota by having a rule remove the files.
+        let expired = row.entry.file().filter(|_| user == Uid::LIFECYCLE);
+        let user = expired.map_or(user, |file| charged_user(&file.attrs));
         frame.is_kept |= frame.place.remover != Some(user);
         let mut item = Item {
             at: row.at,

@@ -380,3 +380,19 @@ def test_gateways_that_compete_for_a_bucket_expire_each_key_once(new_cluster, tm
 
     until(lambda: total("expired") == 1000, "the logs count all keys of the prefix")
     assert keys_of(s3, bucket) == keys[1000:]
+
+
+def test_what_a_rule_expires_stays_within_the_quota_of_its_user(cluster):
+    key = cluster.key(user="hoarder")
+    s3, bucket = cluster.s3(0, key), cluster.bucket(key)
+    cluster.dfs("quota", "set", "--user", "hoarder", "--bytes", "1000")
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Date": "2020-01-01"}}
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+    for name in "abc":
+        s3.put_object(Bucket=bucket, Key=f"expired-{name}", Body=bytes(900))
+        cluster.dfs("lifecycle", "run", bucket)
+
+    def count_trash():
+        return cluster.dfs("undelete", "--list", f"/s3/{bucket}").stdout.count(b"expired-")
+
+    until(lambda: count_trash() == 1, "only the newest removal is kept")
