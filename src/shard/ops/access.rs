@@ -155,15 +155,14 @@ pub(crate) fn purge(
     if location.versioned_tree().is_some() && entry.file().is_some() {
         return rights::ensure_may_erase_all(batch, caller, location, entry);
     }
-    let location = Some(location);
-    authorize(
-        batch,
-        caller,
-        Action::Erase,
-        location,
-        entry,
-        Details::default(),
-    )
+    let mut details = Details::default();
+    // The trash below a directory goes with it, even if the directory is empty.
+    if let Entry::Dir { inode, .. } = *entry
+        && location.versioned_tree().is_none()
+    {
+        details.is_recursive = batch.dir(inode)?.subtree_fields().trash_due > batch.header().time;
+    }
+    authorize(batch, caller, Action::Erase, Some(location), entry, details)
 }
 
 /// Returns the newest deletion of a name that the caller has removed or owns. Skips those of other

@@ -58,8 +58,9 @@ pub(crate) fn ensure_may_unlink_dir(
     location: Option<&EntryLocation>,
     inode: Inode,
 ) -> StepResult<()> {
-    let stats = batch.dir(inode)?.tree_stats();
-    if stats.admin_dirs > 0 || stats.buckets > 0 {
+    let record = batch.dir(inode)?;
+    let stats = record.tree_stats();
+    if stats.admin_dirs > 0 || stats.buckets > 0 || record.settings != DirSettings::default() {
         ensure_may_drop(batch, user, location, stats.admin_dirs > 0)?;
     }
     Ok(())

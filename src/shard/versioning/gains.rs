@@ -74,7 +74,45 @@ impl<'a> GainCheck<'a> {
         if restricts_new_keys {
             self.require_new_keys(batch, target.ancestors(), entry)?;
         }
-        Ok(())
+        self.require_storage_policies(batch, target, entry)
+    }
+
+    /// A caller who is forbidden to erase must not bring a directory that keeps less history: a file could
+    /// then be moved into it, and removed there.
+    fn require_storage_policies(
+        self,
+        batch: &mut WriteBatch<'_>,
+        target: &EntryLocation,
+        entry: &Entry,
+    ) -> StepResult<()> {
+        let user = self.caller.actor();
+        let sets_rules = user.admin
+            || target
+                .ancestors()
+                .buckets
+                .iter()
+                .all(|it| it.owner == user.uid);
+        if entry.kind() != Kind::Dir || sets_rules || target.versioned_tree().is_some() {
+            return Ok(());
+        }
+        let mut walk = Walk::new(entry, self.to.as_str(), target.ancestors());
+        let mut all = Target::new(self.to.as_str(), target.ancestors(), Subject::DirName);
+        all.details.is_recursive = true;
+        if !rights::is_forbidden(walk.decide(batch, self.caller, Action::Erase, all)?) {
+            return Ok(());
+        }
+        while let Some(visited) =
+            walk.next(batch, |dir, _| dir.stats.dirs + dir.stats.junctions > 0)?
+        {
+            ensure_in_shard(&visited.entry)?;
+            if let Entry::Dir { inode, .. } = visited.entry {
+                let own = batch.dir(inode)?.settings.policy.or(&target.policy());
+                if own.settings().keeps_less_than(&target.settings()) {
+                    return reject(VersioningReason::MustCopy);
+                }
+            }
+        }
+        ensure_complete(&walk)
     }
 
     /// Like [`enter`](Self::enter), for any entry. The source of an exchange must give its verdict before

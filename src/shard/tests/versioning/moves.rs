@@ -2,16 +2,16 @@
 
 use super::support::set_versioning;
 use crate::read::UserView;
-use crate::testing::{TestShard, ann, bob, hard_link, path, remove, rename, set_attrs};
+use crate::testing::{TestShard, ann, bob, hard_link, path, remove, rename, set_attrs, set_policy};
 use crate::tests::access::chmod;
-use dfs_access::{DocumentKind, TAGS_XATTR};
+use dfs_access::{DocumentKind, KeyActions, Scope, TAGS_XATTR};
 use dfs_core::error::AccessReason::{MoveWouldOpen, OnlyAdminMovesBuckets};
 use dfs_core::error::Code;
 use dfs_core::error::VersioningReason::MustCopy;
 use dfs_core::types::Precondition::Supersede;
 use dfs_core::types::Replacement::{Exchange, Never};
-use dfs_core::types::{FileVersion, Versioning};
-use dfs_proto::{AttrChanges, Removal, XattrChange};
+use dfs_core::types::{FileVersion, Policy, Versioning};
+use dfs_proto::{AttrChanges, Op, Removal, XattrChange};
 
 /// Erases the old versions below `t/`.
 pub const LIFECYCLE: &str = r#"{"Rules":[{"Status":"Enabled","Prefix":"t/","NoncurrentVersionExpiration":{"NoncurrentDays":1}}]}"#;
@@ -134,4 +134,42 @@ fn rights_over_old_versions_do_not_follow_a_rename() {
         });
         assert_eq!(Vec::from_iter(readable), [2, 3], "{statement}");
     }
+}
+
+#[test]
+fn no_directory_takes_a_file_around_a_deny_of_erasing() {
+    let mut shard = shared(0o666, &["Deny bob s3:DeleteObjectVersion b/*f"]);
+    shard.mkdir("/out/own");
+    shard.mkdir("/out/own/inner");
+    shard.op(set_policy(
+        "/out/own/inner",
+        Policy {
+            trash_ms: Some(0),
+            ..Policy::default()
+        },
+    ));
+    shard.rejected_with(rename("/out/own", "/b/own", Never), MustCopy.into());
+
+    shard.mkdir("/b/own");
+    shard.put("/b/own/f", "1", Supersede);
+    shard.op(remove("/b/own/f", Removal::File));
+    let mut op = remove("/b/own", Removal::Tree);
+    if let Op::Remove { purge, .. } = &mut op {
+        *purge = true;
+    }
+    assert_eq!(shard.rejected(op).code(), Code::Denied);
+}
+
+#[test]
+fn a_key_without_settings_removes_no_versioned_tree() {
+    let mut shard = TestShard::default();
+    shard.mkdir("/v");
+    shard.op(set_versioning("/v", Versioning::Enabled));
+    let prefix = path("/v");
+    let actions = KeyActions::default_for(&prefix, false);
+    shard.user.scope = Some(Scope { prefix, actions });
+    assert_eq!(
+        shard.rejected(remove("/v", Removal::EmptyDir)).code(),
+        Code::Denied
+    );
 }
