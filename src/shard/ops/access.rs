@@ -244,7 +244,11 @@ fn sees_etag(
             return Ok(true);
         }
     }
-    Ok(false)
+    // A conditional delete under an Allow names the version.
+    let delete = permission::verdict(batch, caller, Action::Delete, location, file, as_if_open())?;
+    Ok(delete
+        .result()
+        .is_ok_and(|rule| rule.granting_bucket().is_some()))
 }
 
 /// Like [`precondition()`], for an operation that needs an entry. Returns that entry.

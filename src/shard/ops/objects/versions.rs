@@ -119,7 +119,10 @@ fn ensure_may_miss(
     if let VersionStep::Erase { .. } = step {
         let verdict = ask(Action::Erase)?;
         // A writer may erase its own versions, and repeat that request.
-        if rights::is_forbidden(verdict) || !ask(Action::Delete)?.is_allowed() {
+        let is_writer = ask(Action::Delete)?
+            .result()
+            .is_ok_and(|rule| rule.granting_bucket().is_none());
+        if rights::is_forbidden(verdict) || !is_writer {
             permission::enforce(caller, verdict)?;
         }
     }
