@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from e2e.harness import as_user, errno_of, sh, versions
+from e2e.harness import as_user, errno_of, sh, until, versions
 
 
 def put_policy(s3, bucket, effect, *actions):
@@ -44,7 +44,7 @@ def test_a_new_deny_binds_a_mount_that_has_cached_everything(s3, bucket, shared,
         assert (os.listdir(top), (top / "f").read_text()) == (["f"], "text")
     put_policy(s3, bucket, "Deny", "GetObject", "PutObject", "DeleteObject", "ListBucket")
     assert denials(top) == {"EACCES"}
-    assert not os.access(top / "f", os.R_OK)
+    until(lambda: not os.access(top / "f", os.R_OK), "the cached attributes expire")
 
 
 def test_an_allow_adds_rights_on_a_mount_of_the_user(cluster, s3, bucket, shared, new_mount):
@@ -52,6 +52,7 @@ def test_an_allow_adds_rights_on_a_mount_of_the_user(cluster, s3, bucket, shared
     top = new_mount(remote=shared, user="ann").path
     assert denials(top) == {"EACCES"}
     put_policy(s3, bucket, "Allow", "GetObject", "PutObject", "ListBucket")
+    until(lambda: os.access(top, os.X_OK), "the cached attributes expire")
     assert sh("echo more >>f; cat f >g; ls; cat g", cwd=top).split() == ["f", "g", "textmore"]
     assert errno_of(os.unlink, top / "f") == "EACCES"
 

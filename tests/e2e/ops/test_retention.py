@@ -141,6 +141,7 @@ def test_users_need_the_group_and_their_acts_are_audited(cluster):
     run(cluster, "chown ann /t; chmod 777 /t")
     run(cluster, "policy set /t --versioning enabled; put - /t/a", ann)
     error = cluster.dfs(*ann, "policy", "set", "/t", "--object-lock", status=5).stderr.decode()
+    error = error.replace("USER", "ann")
     run(cluster, ";".join(command.removeprefix("dfs ") for command in error.split("`")[1::2]))
     run(cluster, "policy set /t --object-lock", ann)
     script = """

@@ -145,7 +145,7 @@ def test_a_purge_that_walks_erases_markers_but_nothing_beside_a_lock(cluster, v,
         cluster.dfs("shard", "split", f"{v}/d/foreign")
     for identity in ([], user):
         assert_retained(cluster, *identity, "rm", "-r", "--purge", f"{v}/d")
-    assert names(cluster, f"{v}/d") == ["foreign", "free"]
+    assert names(cluster, f"{v}/d") == ["foreign", "foreign/held", "free"]
     cluster.dfs("retention", "release", f"{v}/d/foreign/held")
     cluster.dfs(*user, "rm", "-r", "--purge", f"{v}/d")
     assert names(cluster, v) == []

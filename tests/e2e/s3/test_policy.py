@@ -360,6 +360,7 @@ def test_no_rename_or_copy_carries_a_denied_tag(cluster, bob, shared):
             ("untagged/k?renameObject", {"x-amz-rename-source": f"with-{tag}"}),
         ]:
             assert cluster.raw("PUT", f"/{shared}/{target}", headers=headers, key=bob).status == status
+    cluster.dfs("mkdir", "-p", "--mode", "777", f"{top}/plain")
     for key in ["plain/moved", "untagged/moved"]:
         move = {"from": f"{top}/with-open", "to": f"{top}/{key}"}
         for route, body in [("rename", move), ("batch", {"operations": [move | {"op": "cp"}]})]:

@@ -253,7 +253,7 @@ class AccessRunner:
         """Runs one operation, and adds the paths at which it may have left something to the lists."""
         rng = self.rng
         file = rng.choice(files)
-        directory = rng.choice(directories[1:])
+        directory = rng.choice([it for it in directories if len(it) > 1])
         target = self._free_name(rng.choice(directories))
         operation, *args = rng.choice(
             [

@@ -163,6 +163,8 @@ class Runner:
         """Tries each operation that has never succeeded some more, so that no seed has to be lucky."""
         for operation in ATTEMPTS_MAX * [*operations]:
             if not self.succeeded[operation]:
+                if operation == "rmdir":  # There may be no empty directory left.
+                    self._step("mkdir")
                 self._step(operation)
         print(self.succeeded)
         assert [operation for operation in operations if not self.succeeded[operation]] == []
