@@ -314,7 +314,10 @@ pub(crate) fn reattachment(
     let mut target = Target::new(&path, &ancestors, subject);
     target.details.changes_dir = change.to.is_some() && change.changes_parent_dir();
     let is_tree = change.to.is_none() && !change.require_empty;
+    let has_trash =
+        ancestors.custodian.is_none() && root.subtree_fields().trash_due > batch.header().time;
     for &action in removal(is_purge) {
+        target.details.is_recursive = action == Action::Erase && has_trash;
         match permission::verdict_on(batch, caller, action, target)?.denial {
             None => {}
             // The root is somewhere below the directory that the operation removes.
