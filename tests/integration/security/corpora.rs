@@ -218,5 +218,5 @@ targets! {
     client_request client_response shard_request raft_message commands records shard_state
     root_command log_segment pack chunk_file raft_snapshot identity certificate
     certificate_request encrypted_ca config names peer_message chunk_range access_key bucket_policy watch find
-    backup s3_request versioning lifecycle_rules
+    backup s3_request versioning lifecycle_rules acl
 }

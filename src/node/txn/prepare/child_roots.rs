@@ -9,7 +9,7 @@ use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::{Denials, Obstacle, first_denial};
 use crate::txn::step::must_retry;
-use dfs_core::error::Result;
+use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, DirOrigin, GroupId};
 use dfs_proto::{ObjectStep, Op, PathRole, Rejection};
 use dfs_shard::schema::command::Request;
@@ -141,7 +141,11 @@ impl Coordinator {
                 continue;
             };
             let root = DfsPath::parse(&root.unwrap_or_default())?;
-            found.extend([first_denial(ops, known, &root, reason, detaches)?]);
+            let (index, denial) = first_denial(ops, known, &root, reason, detaches)?;
+            // After `NotOwnerOfTree` the client removes entry by entry, which any other denial must prevent.
+            if reason != Reason::NotOwnerOfTree || !found.contains_key(&index) {
+                found.insert(index, denial);
+            }
         }
         if found.is_empty() {
             Ok(())
