@@ -50,7 +50,12 @@ def test_the_public_search_crosses_shards_and_fails_if_it_skips_a_part(cluster, 
     found = cluster.json("access", "--public", top)["entries"]
     assert [it["path"] for it in found] == [f"{top}/{key}" for key in ("by-acl", "web/a", "web/deep/b")]
     assert cluster.api("GET", f"/v1/public{top}/web/deep").json()["entries"] == found[2:]
-    deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:ListBucket", "Resource": f"arn:aws:s3:::{bucket}"}
+    deny = {
+        "Effect": "Deny",
+        "Principal": "*",
+        "Action": "s3:ListBucket",
+        "Resource": f"arn:aws:s3:::{bucket}",
+    }
     publish(s3, bucket, {**deny, "Condition": {"StringEquals": {"s3:prefix": "web/deep/"}}})
     result = cluster.dfs("access", "--public", top, status=10)
     assert f"{top}/web/a" in result.stdout.decode()
@@ -60,7 +65,9 @@ def test_the_public_search_crosses_shards_and_fails_if_it_skips_a_part(cluster, 
 
 def test_a_copy_does_not_drop_tags_that_its_user_may_not_read(cluster, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", Tagging="secret=yes")
-    publish(s3, bucket, {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObjectTagging", "Resource": "*"})
+    publish(
+        s3, bucket, {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObjectTagging", "Resource": "*"}
+    )
     file = f"/s3/{bucket}/k"
     assert cluster.dfs("cat", file).stdout == b"x"
     assert b"would lose tags" in cluster.dfs("cp", file, f"{file}2", status=5).stderr

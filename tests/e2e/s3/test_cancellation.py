@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 
-from e2e.harness import MIB, error_of, keys_of, read_response, until
+from e2e.harness import MIB, keys_of, read_response, until
 
 COPIED_BYTES_MAX = 5 << 30
 COPIES = ["CopyObject", "UploadPartCopy"]

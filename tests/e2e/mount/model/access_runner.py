@@ -179,7 +179,9 @@ class AccessRunner:
         """Returns the path of a new file with two versions."""
         path = self._free_name(directory)
         self.admin.create(path, _secret(path, 1), 0o600)
-        self._set_permissions(path, self.rng.choice(OWNERS), self.rng.choice([0o600, 0o644, 0o660]), [2, 4, 6])
+        self._set_permissions(
+            path, self.rng.choice(OWNERS), self.rng.choice([0o600, 0o644, 0o660]), [2, 4, 6]
+        )
         self.admin.overwrite(path, _secret(path, 0))
         return path
 
