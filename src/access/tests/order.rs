@@ -218,4 +218,8 @@ fn a_public_bucket_acl_covers_what_put_and_delete_do() {
     for action in [A::Read, A::Erase, A::SetTags, A::SetPermissions] {
         assert!(!may(&anonymous(), action, target), "{action:?}");
     }
+    let settings = documents(&ann(), &[(DocumentKind::Acl, "public-read")]);
+    let ancestors = in_bucket(0o700, &settings);
+    let target = Target::new("/b/f", &ancestors, Subject::File(&file));
+    assert!(!may(&anonymous(), A::Write, target));
 }
