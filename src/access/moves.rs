@@ -13,6 +13,7 @@ use crate::policy::{Effect, Fact, KeyMove, Values};
 use crate::principal::{Principal, Role, User};
 use crate::statements::PolicyQuery;
 use crate::target::{Ancestors, Details, Subject, Target};
+use crate::verdict::Rule;
 use dfs_core::types::PolicyAction;
 
 /// The actions that a move can gain, with the names by which a policy gives them.
@@ -82,6 +83,19 @@ impl MoveEnd<'_> {
             needs.extend(self.gains_in(bucket, Some(&from), to.as_deref(), ancestors));
         }
         self.complete(&needs)
+    }
+
+    /// At the source: returns whether the entry leaves the bucket whose grant lets the caller move it.
+    pub fn leaves_grant(&mut self) -> bool {
+        let innermost = self.ancestors.buckets.last();
+        if innermost.is_none_or(|bucket| self.is_shared(bucket.depth)) {
+            return false;
+        }
+        let source = self.every_key(self.from, self.ancestors);
+        let verdict = decide(self.principal, Action::Delete, &source);
+        self.steps += verdict.steps;
+        let bucket = verdict.result().ok().and_then(Rule::granting_bucket);
+        bucket.is_some_and(|depth| !self.is_shared(depth))
     }
 
     /// At the target: returns the actions that the caller needs at the source, below

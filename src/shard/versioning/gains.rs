@@ -40,6 +40,8 @@ impl<'a> GainCheck<'a> {
         }
         let mut end = self.end(source, entry.kind());
         let mut needs = end.needs_to_leave();
+        // It would remain the bucket owner's, so the caller could no longer change or even read it.
+        let leaves_grant = end.leaves_grant();
         batch.charge(end.steps / STEPS_PER_UNIT)?;
         // A public ACL that has no effect here may have one there.
         let public = entry
@@ -50,7 +52,7 @@ impl<'a> GainCheck<'a> {
             needs.insert(0, Action::Read);
         }
         self.require(batch, source.ancestors(), entry, &needs)?;
-        if public.is_some_and(|it| !self.from.is_at_or_below(&it.bucket)) {
+        if leaves_grant || public.is_some_and(|it| !self.from.is_at_or_below(&it.bucket)) {
             return reject(VersioningReason::MustCopy);
         }
         Ok(())

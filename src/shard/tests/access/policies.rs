@@ -13,7 +13,7 @@ use crate::tests::namespace::check;
 use crate::tests::objects::{delete, on_key, put_object};
 use bytes::Bytes;
 use dfs_access::{KeyActions, LocalUser, Role, Scope, TAGS_XATTR};
-use dfs_core::error::{Code, Reason};
+use dfs_core::error::{Code, Reason, VersioningReason};
 use dfs_core::limits::ATOMIC_BATCH_OPS_MAX;
 use dfs_core::types::Precondition::{Absent, Any, Exists, Supersede};
 use dfs_core::types::Replacement::{Exchange, Never, Posix};
@@ -151,6 +151,18 @@ fn a_grantee_is_the_author_and_pays_but_does_not_own() {
         ["/b/g", "/b/new"].map(|at| charged_to(&shard, at)),
         [None; 2]
     );
+}
+
+#[test]
+fn a_grantee_must_copy_what_leaves_the_bucket() {
+    let mut shard = bucket(0o755, &["Allow bob s3:* b/*"]);
+    shard.op_as(admin(), mkdir("/out"));
+    shard.op_as(admin(), chmod("/out", 0o777));
+    shard.op(put_with_mode("/b/new", 0o600));
+    let must_copy = VersioningReason::MustCopy.into();
+    shard.rejected_with(rename("/b/new", "/out/new", Never), must_copy);
+    shard.op(rename("/b/new", "/b/newer", Never));
+    shard.op(rename("/b/d/f", "/out/f", Never));
 }
 
 #[test]
