@@ -48,6 +48,13 @@ def test_the_local_user_in_an_acl_is_the_identity(cluster, remote, b, new_mount)
     assert errno_of((top / "f").read_text) == "EACCES"
 
 
+def test_a_default_acl_that_the_mount_has_not_seen_is_removed(cluster, remote, a):
+    (a / "d").mkdir()
+    cluster.dfs("acl", "set", "default:user:99:rwx", f"{remote}/d")
+    os.removexattr(a / "d", "system.posix_acl_default")
+    assert b"default:" not in cluster.dfs("acl", "get", f"{remote}/d").stdout
+
+
 @pytest.mark.root
 def test_a_shared_mount_checks_each_caller_against_the_newest_acl(cluster, remote, new_mount):
     top = new_mount("--allow-other").path

@@ -35,11 +35,10 @@ impl Namespace {
         let id = inodes.id_to_change(inode)?;
         let acl = value.map(Acl::from_xattr).transpose();
         let acl = acl.map_err(|why| errno::report("setfacl", &Reason::from(why).into()))?;
-        // `cp -p` also removes the default ACL of each directory, just after it has set the other one.
+        // `cp -p` also removes the default ACL of each directory. A read is cheaper than a change.
         if (kind, value) == (AclKind::Default, None)
-            && inodes
-                .cached(id)
-                .is_some_and(|it| !it.ttl.is_zero() && it.stat.acls.default.is_none())
+            && let Ok(known) = inodes.fetch(id).await
+            && known.stat.acls.default.is_none()
         {
             return Ok(());
         }
