@@ -305,6 +305,8 @@ def test_rules_have_the_rights_of_their_author_and_their_failures_show(new_clust
         return "permission denied" in message_of(cluster, "lifecycle_failed", "logs")
 
     until(has_failed, "status names the cause")
+    cluster.dfs("chmod", "755", "/s3/logs/team", "/s3/logs/team/a")
+    assert counts(cluster.dfs("--json", "lifecycle", "run", "-n", "logs", status=10).stdout) == {"failed": 1}
     cluster.dfs("chown", "-R", OWNER, "/s3/logs/team")
     until(lambda: not message_of(cluster, "lifecycle_failed", "logs"), "the check has cleared")
 

@@ -2,11 +2,10 @@
 
 use super::history::Candidate;
 use super::report::Outcome;
-use dfs_client::access::TAGS_XATTR;
-use dfs_client::access::has_own_permissions;
 use dfs_client::access::lifecycle::{Due, Lifecycle, Stage, Subject};
+use dfs_client::access::{Action, TAGS_XATTR, has_own_permissions};
 use dfs_client::types::{Attrs, DfsPath, DirOrigin, FileVersion, Kind, VersionId, Xattrs};
-use dfs_client::{AccessReason, OpIds, Reason, Result, VersionStep};
+use dfs_client::{AccessFor, AccessReason, OpIds, Reason, Result, VersionStep};
 use dfs_client::{
     Client, Code, Effect, EntryInfo, ExpiryState, LifecycleInfo, MultipartInfo, MultipartRef,
 };
@@ -66,6 +65,9 @@ impl Actions {
             _ => (noncurrent, Outcome::ErasedVersion),
         };
         if self.is_dry {
+            if matches!(stage, Stage::Current) {
+                self.ensure_may_delete(&path).await?;
+            }
             return Ok(outcome);
         }
         let step = VersionStep::Expire {
@@ -174,6 +176,14 @@ impl Actions {
     /// Returns the key of a path below the bucket.
     pub fn key_of<'p>(&self, path: &'p str) -> Option<&'p str> {
         path.strip_prefix(self.bucket.as_str())?.strip_prefix('/')
+    }
+
+    async fn ensure_may_delete(&self, path: &DfsPath) -> Result<()> {
+        let fs = self.client.fs();
+        let report = fs
+            .access(path, &[Action::Delete], AccessFor::Caller)
+            .await?;
+        report.ensure_allowed(path)
     }
 
     fn path_of(&self, key: &str) -> Result<DfsPath> {
