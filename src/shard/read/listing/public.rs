@@ -9,11 +9,11 @@ use bytes::Bytes;
 use dfs_access::policy::Fact;
 use dfs_access::{Action, Principal, Role, Subject};
 use dfs_core::error::{AccessReason, Result};
-use dfs_core::types::{GroupId, Inode, Kind, Uid};
+use dfs_core::types::{DirOrigin, GroupId, Inode, Kind, Uid};
 use dfs_proto::{EntryInfo, PublicAction, PublicActions};
 use dfs_store::KeyspaceRead;
 
-/// Returns a directory as the asker sees it, if anyone can list it.
+/// Returns a directory as the asker sees it, if anyone can list it, or read the metadata of its key `d/`.
 pub(super) fn public_dir(
     asker: PathAccess<'_>,
     shard: GroupId,
@@ -23,6 +23,10 @@ pub(super) fn public_dir(
     let own = record.inherited();
     let mut actions = Vec::from_iter(test(asker, Action::List, own.subject())?);
     actions.extend(test(asker, Action::ListVersions, own.subject())?);
+    if record.origin == DirOrigin::Marker {
+        let of_key = asker.with_marker(&record.attrs);
+        actions.extend(test(of_key, Action::Read, own.subject())?);
+    }
     if actions.is_empty() {
         return Ok(None);
     }
