@@ -5,6 +5,7 @@ import json
 import os
 
 import pytest
+from botocore import UNSIGNED
 
 from e2e.harness import (
     MIB,
@@ -98,6 +99,17 @@ def test_commands_obey_an_inherited_policy(cluster, tmp_path):
     check(cluster, "/moved/new", large.read_bytes(), "3x")
     assert cluster.dfs("mv", "/moved", "/cli/d").stderr == b""
     check(cluster, "/cli/d/pipe", put(cluster, "/cli/d/pipe"), "2+1")
+
+
+def test_a_copy_has_the_redundancy_of_a_bucket_that_its_user_cannot_see(cluster):
+    make(cluster, "/s3/drop", CODED)
+    make(cluster, "/s3/drop/from", SCRATCH)
+    data = put(cluster, "/s3/drop/from/k")
+    cluster.dfs("config", "set", "--yes", "s3_public_writes", "yes")
+    allow = {"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::drop/*"}
+    cluster.s3().put_bucket_policy(Bucket="drop", Policy=json.dumps({"Statement": [allow]}))
+    cluster.s3(signature_version=UNSIGNED).copy_object(Bucket="drop", Key="k", CopySource="drop/from/k")
+    check(cluster, "/s3/drop/k", data, "2+1")
 
 
 def test_a_copy_rewrites_only_weaker_chunks(cluster):

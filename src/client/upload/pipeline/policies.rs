@@ -3,7 +3,7 @@
 
 use crate::api::error::is_transient;
 use crate::client::Client;
-use dfs_core::error::Result;
+use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, Policy, ReadLevel, Redundancy, Settings};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -46,7 +46,8 @@ impl PolicyCache {
     }
 
     /// Returns how many lost owners each chunk of a new file at `path` must survive. The nearest
-    /// directory that exists decides, because the write may create the others.
+    /// directory that exists decides, because the write may create the others. A caller who may write under
+    /// a grant, but not see that directory, gets `usize::MAX`, and so shares no chunk.
     ///
     /// # Errors
     /// Only transient ones. The write reports what else is wrong with the path.
@@ -56,6 +57,7 @@ impl PolicyCache {
             match self.settings_in(client, &dir).await {
                 Ok(settings) => return Ok(settings.redundancy.tolerance()),
                 Err(error) if is_transient(&error) => return Err(error),
+                Err(error) if error.code == Code::Denied => return Ok(usize::MAX),
                 Err(_) => next = dir.parent(),
             }
         }
