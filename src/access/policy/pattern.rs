@@ -56,18 +56,25 @@ impl Pattern {
             .any(|token| matches!(token, Token::UserName | Token::UserId))
     }
 
+    fn slashes(&self) -> usize {
+        let count = |token: &Token| match token {
+            Token::Text(text) => text.matches('/').count(),
+            _ => 0,
+        };
+        self.0.iter().map(count).sum()
+    }
+
     /// Returns how many components of a text decide whether it matches, if the only wildcard is a final
     /// `*`. The value of a variable has no `/`.
     fn deciding_components(&self) -> Option<usize> {
-        let mut slashes = 0;
         for (at, token) in self.0.iter().enumerate() {
             match token {
-                Token::Text(text) => slashes += text.matches('/').count(),
-                Token::UserName | Token::UserId => {}
+                Token::Text(_) | Token::UserName | Token::UserId => {}
                 Token::AnyText if at + 1 == self.0.len() => {}
                 Token::AnyText | Token::OneChar => return None,
             }
         }
+        let slashes = self.slashes();
         match &self.0[..] {
             [.., Token::Text(last), Token::AnyText] if last.ends_with('/') => Some(slashes),
             _ => Some(slashes + 1),
@@ -181,10 +188,11 @@ impl<'a> Matcher<'a> {
 
     /// Returns false only if a text matches for no user; with `is_dir`, no text with that prefix.
     pub(super) fn may_match(&mut self, pattern: &Pattern, text: &str, is_dir: bool) -> bool {
-        self.charge(pattern.0.len());
+        self.charge(pattern.0.len() + text.len() / BYTES_PER_STEP);
         match pattern.0.first() {
             _ if !pattern.has_variables() && is_dir => self.matches_some(pattern, text),
             _ if !pattern.has_variables() => self.matches(pattern, text),
+            _ if !is_dir && text.matches('/').count() < pattern.slashes() => false,
             Some(Token::Text(start)) => {
                 text.starts_with(start) || is_dir && start.starts_with(text)
             }

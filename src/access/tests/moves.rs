@@ -32,6 +32,7 @@ fn a_move_gains_what_an_allow_starts_and_a_deny_stops_to_cover() {
         ("*/p/f", "a/c/", "a/p/", true),
         ("h/${aws:username}/*", "h/cy/a/", "h/cy/c/", false),
         ("h/${aws:username}/*", "h/cy/a", "h/di/a", true),
+        ("h/${aws:username}/*", "h/cy", "h/di", false),
         ("h/${aws:username}*", "h/cy", "h/di", true),
         ("h/${aws:username}/*", "a/", "h/", true),
         ("h/${aws:username}/*", "a/", "c/", false),
