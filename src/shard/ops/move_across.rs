@@ -179,9 +179,17 @@ fn validate_end(
     half: &Move,
     incoming: Option<&Entry>,
 ) -> StepResult<(EntryLocation, Option<StoredEntry>)> {
+    let changes_parent = rename.from.parent() != rename.to.parent();
     if half.is_target {
         let kind = incoming.map_or(Kind::File, Entry::kind);
-        let (location, present) = validate_target(batch, caller, kind, rename.to, rename.replace)?;
+        let (location, present) = validate_target(
+            batch,
+            caller,
+            kind,
+            rename.to,
+            rename.replace,
+            changes_parent,
+        )?;
         let occupant = present.as_ref().map(|found| &found.entry);
         rename
             .check_target(
@@ -196,7 +204,14 @@ fn validate_end(
     }
     let (location, found) = find_source(batch, caller, rename.from)?;
     check_source(batch, caller, &location, &found.entry, rename.replace)?;
-    authorize_source(batch, caller, &location, &found.entry, rename.replace, true)?;
+    authorize_source(
+        batch,
+        caller,
+        &location,
+        &found.entry,
+        rename.replace,
+        changes_parent,
+    )?;
     if let Some(arrived) = incoming {
         access::create(batch, caller, &location, arrived.kind())?;
     }

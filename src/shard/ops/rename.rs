@@ -222,11 +222,20 @@ pub(crate) fn validate_target(
     moved: Kind,
     to: &DfsPath,
     replace: Replacement,
+    changes_parent: bool,
 ) -> StepResult<(EntryLocation, Option<StoredEntry>)> {
     let (target, existing) = find_target(batch, caller, to, replace).map_err(OpError::at_target)?;
     let occupant = existing.as_ref().map(|found| &found.entry);
-    validate_replacement(batch, caller, moved, &target, occupant, replace, true)
-        .map_err(OpError::at_target)?;
+    validate_replacement(
+        batch,
+        caller,
+        moved,
+        &target,
+        occupant,
+        replace,
+        changes_parent,
+    )
+    .map_err(OpError::at_target)?;
     Ok((target, existing))
 }
 

@@ -47,10 +47,12 @@ calls! {
     Export { path: DfsPath, resume: Option<(u64, Cursor)> } -> query::Export {
         Export(export) => export
     }
-    Accepts { user: Option<Principal>, kind: Kind, to: DfsPath, replace: Replacement } -> () {
+    Accepts {
+        user: Option<Principal>, kind: Kind, to: DfsPath, replace: Replacement, changes_parent: bool
+    } -> () {
         Accepts => ()
     }
-    MayMove { user: Principal, from: DfsPath } -> () { Accepts => () }
+    MayMove { user: Principal, from: DfsPath, changes_parent: bool } -> () { Accepts => () }
     MayReattach { user: Principal, reattachment: Box<Reattachment>, is_purge: bool } -> () {
         Accepts => ()
     }

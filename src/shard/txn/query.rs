@@ -57,6 +57,8 @@ pub enum Query {
         kind: Kind,
         to: DfsPath,
         replace: Replacement,
+        /// False between the name ranges of one directory.
+        changes_parent: bool,
     },
     /// The next piece of a shard that is frozen by `txn` for a merge.
     MergeTree {
@@ -77,9 +79,13 @@ pub enum Query {
     Trace { user: Principal, trace: Trace },
     /// Whether a user may learn the path of a directory.
     MayFindDir { user: Principal, dir: Inode },
-    /// Whether a user may move an entry to another directory, as far as its source decides. The
+    /// Whether a user may rename an entry, as far as its source decides. The
     /// response to this and the next is `Accepts`.
-    MayMove { user: Principal, from: DfsPath },
+    MayMove {
+        user: Principal,
+        from: DfsPath,
+        changes_parent: bool,
+    },
     /// Whether a user may rename or remove the root of a shard that is frozen for this reattachment.
     MayReattach {
         user: Principal,
@@ -245,6 +251,7 @@ pub fn respond(
             kind,
             to,
             replace,
+            changes_parent,
         } => {
             let unrestricted = Principal::default();
             let caller = match &user {
@@ -252,15 +259,20 @@ pub fn respond(
                 None => Caller::new(&unrestricted, Timestamp::default()),
             };
             ensure_attached(batch)?;
-            validate_target(batch, &caller, kind, &to, replace).map(|_| Response::Accepts)
+            validate_target(batch, &caller, kind, &to, replace, changes_parent)
+                .map(|_| Response::Accepts)
         }
-        Query::MayMove { user, from } => may_move(batch, &user, &from).map(|()| Response::Accepts),
+        Query::MayMove {
+            user,
+            from,
+            changes_parent,
+        } => may_move(batch, &user, &from, changes_parent).map(|()| Response::Accepts),
         Query::WriteBarrier {
             id,
             user,
             mut paths,
         } => {
-            paths.retain(|path| may_move(batch, &user, path).is_ok());
+            paths.retain(|path| may_move(batch, &user, path, false).is_ok());
             Ok(Response::WriteBarrier { id, paths })
         }
         Query::MayReattach {
@@ -373,11 +385,16 @@ fn settings_of(view: &dyn KeyspaceRead, dirs: &[DfsPath]) -> Result<Vec<Settings
         .collect()
 }
 
-fn may_move(batch: &mut WriteBatch<'_>, user: &Principal, from: &DfsPath) -> StepResult<()> {
+fn may_move(
+    batch: &mut WriteBatch<'_>,
+    user: &Principal,
+    from: &DfsPath,
+    changes_parent: bool,
+) -> StepResult<()> {
     let caller = Caller::new(user, Timestamp::default()).checked();
     ensure_attached(batch)?;
     let (location, found) = find_source(batch, &caller, from)?;
-    access::move_away(batch, &caller, &location, &found.entry, true)
+    access::move_away(batch, &caller, &location, &found.entry, changes_parent)
 }
 
 fn export(

@@ -41,6 +41,16 @@ def test_two_mounts_see_the_changes_in_all_ranges(cluster, remote, new_mount):
     cluster.dfs("fsck")
 
 
+def test_a_rename_between_ranges_needs_no_permission_on_the_renamed_directory(cluster, remote, new_mount):
+    cluster.dfs("chmod", "777", remote)
+    cluster.dfs("mkdir", "--mode", "700", f"{remote}/a", f"{remote}/z")
+    divide(cluster, remote)
+    top = new_mount(user="ann").path
+    (top / "a").rename(top / "h")
+    renameat2(top / "h", top / "z", RENAME_EXCHANGE)
+    assert sorted(os.listdir(top)) == ["h", "z"]
+
+
 def test_an_open_file_keeps_its_lock_across_splits_and_renames(cluster, remote, new_mount):
     here, there = new_mount().path, new_mount().path
     (here / "z").touch()

@@ -269,16 +269,29 @@ impl Transfers<'_> {
         if !self.atomic || self.ops[..rename.index].iter().any(may_grant) {
             return Ok(false);
         }
-        Ok(self.denial(rename.source, &from).await?.is_some())
+        let denial = self.denial(rename.source, &from, from.parent() != rename.to.parent());
+        Ok(denial.await?.is_some())
     }
 
-    /// Returns why the user may not move an entry of `owner` to another directory.
-    async fn denial(&self, owner: GroupId, path: &DfsPath) -> Result<Option<Reason>> {
+    /// Returns why the user may not rename an entry of `owner`.
+    async fn denial(
+        &self,
+        owner: GroupId,
+        path: &DfsPath,
+        changes_parent: bool,
+    ) -> Result<Option<Reason>> {
         let Some(user) = self.restricted.cloned() else {
             return Ok(None);
         };
         let from = path.clone();
-        let response = (self.coordinator).send_query(owner, call::MayMove { user, from });
+        let response = (self.coordinator).send_query(
+            owner,
+            call::MayMove {
+                user,
+                from,
+                changes_parent,
+            },
+        );
         let reason = response.await?.err().map(|why| why.reason);
         Ok(reason.filter(|reason| reason.code() == Code::Denied))
     }
@@ -294,6 +307,7 @@ impl Transfers<'_> {
             kind,
             to: rename.to.clone(),
             replace: rename.replace,
+            changes_parent: rename.from.parent() != rename.to.parent(),
         };
         match self.coordinator.send_query(rename.target, query).await? {
             Ok(()) => Ok(None),
@@ -308,7 +322,7 @@ impl Transfers<'_> {
         if let Some(
             reason @ (Reason::NoSearchPermission { .. }
             | Reason::Access(AccessReason::OutsidePrefix)),
-        ) = self.denial(owner, path).await?
+        ) = self.denial(owner, path, false).await?
         {
             return Err(reason.at(path));
         }
