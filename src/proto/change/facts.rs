@@ -240,7 +240,9 @@ impl Op {
             },
             Op::Administer { path, step } => match **step {
                 AdminStep::RecordRun { .. } => of_settings(path, Audit::IfDenied),
-                _ => of_settings(path, Audit::Always),
+                AdminStep::SetCeilings { .. } | AdminStep::NarrowAuthor(_) => {
+                    of_settings(path, Audit::Always)
+                }
             },
             Op::SetPolicy { path, .. }
             | Op::SetDocument { path, .. }

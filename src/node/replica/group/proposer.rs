@@ -50,6 +50,7 @@ pub(crate) fn weight_of(ops: usize, extents: u64) -> usize {
 type RequestResult = Result<(Vec<OpResult>, ShardTime)>;
 
 /// What a caller proposes, with the channel for its result.
+#[expect(clippy::large_enum_variant, reason = "nearly all are requests")]
 enum Content {
     Request(Request, oneshot::Sender<RequestResult>),
     Task(

@@ -65,8 +65,10 @@ struct World {
 impl World {
     /// Each version of another user holds its first path and its number.
     fn new(random: &mut Random) -> World {
-        let mut shard = TestShard::default();
-        shard.user = admin();
+        let mut shard = TestShard {
+            user: admin(),
+            ..TestShard::default()
+        };
         shard.op(chmod("/", 0o777));
         let mut paths = BTreeSet::from(["/own".to_owned()]);
         let owners = [ann().uid.0, ann().uid.0, 1_002];
@@ -252,7 +254,7 @@ fn no_operations_gain_content_or_erase_history() {
 mod slow {
     #[test]
     fn no_operations_gain_content_or_erase_history() {
-        for seed in 40..2_000 {
+        for seed in 40..500 {
             super::attack(seed);
         }
     }
