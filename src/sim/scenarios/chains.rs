@@ -6,8 +6,8 @@ use crate::harness::host::CrashKind;
 use crate::harness::network::{HostLink, LinkLimit};
 use crate::scenarios::fixture::{NODES, form, noise, pass, read_file, run_client, write_file};
 use bytes::Bytes;
-use dfs_client::OpIds;
-use dfs_core::types::{ChunkHash, DfsPath, Policy};
+use dfs_client::{OpIds, admin};
+use dfs_core::types::{ChunkHash, DfsPath, GroupId, NodeId, Policy};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -113,6 +113,17 @@ fn no_node_sends_a_chunk_twice() {
 fn a_slow_node_anywhere_in_the_chain_does_not_delay_a_write() {
     for slow in 0..NODES {
         let mut cluster = formed();
+        // The link drops most packets while it is full, so a commit through it takes a random time.
+        let transfer = admin::TransferShard {
+            shard: GroupId::FIRST,
+            to: NodeId(2),
+        };
+        if cluster.is_leader(slow) {
+            run_client(&mut cluster, |connector| async move {
+                let client = connector.connect().await;
+                client.admin().call(transfer).await.unwrap();
+            });
+        }
         // The chunk takes 20 s on this link.
         limit(&cluster, HostLink::Down(slow), 200_000);
         let time = write(&mut cluster, CHUNK_BYTES, |_| {});
