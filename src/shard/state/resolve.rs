@@ -8,7 +8,7 @@ use crate::schema::quotas::{self, DirQuota};
 use crate::schema::records::{Entry, ParentLink, decode, encode};
 use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreachable_dir};
 use crate::state::intents::ensure_no_intent;
-use crate::state::write_batch::meter::DIR_COST;
+use crate::state::write_batch::meter::{DIR_COST, READ_COST};
 use crate::state::write_batch::usage::Scope;
 use crate::state::write_batch::{ResolvedDir, VersionedTree, WriteBatch};
 use bytes::Bytes;
@@ -97,7 +97,7 @@ impl EntryLocation {
     /// Continues the walk into `inode`, the directory at this location.
     pub fn enter(mut self, batch: &mut WriteBatch<'_>, inode: Inode) -> Result<Arc<ResolvedDir>> {
         let record = batch.dir(inode)?;
-        // A walk has the only reference, so no step copies the path.
+        // Only a step from a cached directory makes a copy.
         let dir = Arc::make_mut(&mut self.dir);
         if !dir.path.is_empty() {
             dir.path.push('/');
@@ -160,14 +160,11 @@ pub(crate) fn locate(
     let Some(name) = path.name() else {
         return Ok(None);
     };
-    let dir_len = path.as_str().len() - name.as_str().len() - 1;
-    let parent = &path.as_str()[..dir_len];
+    let parent = parent_text(path, &name);
     let dir = match batch.cached_path(parent) {
         Some(dir) => dir,
         None => {
-            let dir = walk_to_parent(batch, path, |_, _, depth| {
-                reject(Reason::NoSuchAncestor { depth })
-            })?;
+            let dir = resolve_parent(batch, path)?;
             batch.cache_path(parent, &dir);
             dir
         }
@@ -175,6 +172,36 @@ pub(crate) fn locate(
     batch.ensure_owns(dir.inode, &name)?;
     ensure_no_intent(batch, dir.inode, &name)?;
     Ok(Some(EntryLocation::new(dir, name)))
+}
+
+/// Resolves a path's parent from the directory above it, which is cached for its other subdirectories.
+fn resolve_parent(batch: &mut WriteBatch<'_>, path: &DfsPath) -> StepResult<Arc<ResolvedDir>> {
+    let missing =
+        |_: &mut WriteBatch<'_>, _: &EntryLocation, depth| reject(Reason::NoSuchAncestor { depth });
+    let prefix_len = batch.prefix()?.len();
+    let parent = path.parent().filter(|it| it.as_str().len() > prefix_len);
+    let Some((name, parent)) = parent.and_then(|it| Some((it.name()?, it))) else {
+        return walk_to_parent(batch, path, missing);
+    };
+    let above = parent_text(&parent, &name);
+    let dir = match batch.cached_path(above) {
+        Some(dir) => {
+            // The step copies what all ancestors have contributed, and the cache keeps that.
+            batch.charge(READ_COST * dir.depth as u64)?;
+            dir
+        }
+        None => {
+            let dir = walk_to_parent(batch, &parent, missing)?;
+            batch.cache_path(above, &dir);
+            dir
+        }
+    };
+    step(batch, EntryLocation::new(dir, name), missing)
+}
+
+/// Returns a path without its last component `name`; empty for `/`.
+fn parent_text<'p>(path: &'p DfsPath, name: &Name) -> &'p str {
+    &path.as_str()[..path.as_str().len() - name.as_str().len() - 1]
 }
 
 /// Like [`locate`], in a directory that is named by its inode. Rejects `.snap`, and with
@@ -231,22 +258,31 @@ pub(crate) fn walk_to_parent(
     let mut ancestors = path.names();
     ancestors.next_back();
     let mut dir = root_dir(batch)?;
-    for (name, depth) in ancestors.zip(1..).skip(prefix.matches('/').count()) {
-        batch.ensure_owns(dir.inode, &name)?;
-        ensure_no_intent(batch, dir.inode, &name)?;
-        let location = EntryLocation::new(dir, name);
-        let inode = match find(batch, location.parent, &location.name)?.map(|found| found.entry) {
-            Some(Entry::Dir { inode, .. }) => inode,
-            Some(Entry::Junction { .. }) => return reject(Reason::WrongShard),
-            Some(Entry::File { file, .. }) => {
-                let kind = file.kind();
-                return reject(Reason::AncestorNotDir { depth, kind });
-            }
-            None => missing(batch, &location, depth)?,
-        };
-        dir = location.enter(batch, inode)?;
+    for name in ancestors.skip(dir.depth) {
+        dir = step(batch, EntryLocation::new(dir, name), &mut missing)?;
     }
     Ok(dir)
+}
+
+/// Enters the directory at a location. `missing` is as for [`walk_to_parent`].
+fn step(
+    batch: &mut WriteBatch<'_>,
+    location: EntryLocation,
+    missing: impl FnOnce(&mut WriteBatch<'_>, &EntryLocation, u16) -> StepResult<Inode>,
+) -> StepResult<Arc<ResolvedDir>> {
+    batch.ensure_owns(location.parent, &location.name)?;
+    ensure_no_intent(batch, location.parent, &location.name)?;
+    let depth = location.depth() as u16;
+    let inode = match find(batch, location.parent, &location.name)?.map(|found| found.entry) {
+        Some(Entry::Dir { inode, .. }) => inode,
+        Some(Entry::Junction { .. }) => return reject(Reason::WrongShard),
+        Some(Entry::File { file, .. }) => {
+            let kind = file.kind();
+            return reject(Reason::AncestorNotDir { depth, kind });
+        }
+        None => missing(batch, &location, depth)?,
+    };
+    Ok(location.enter(batch, inode)?)
 }
 
 /// Resolves the shard's root, whose ancestors' attributes are in the parent link.

@@ -4,7 +4,7 @@ use dfs_core::error::{Reason, Result};
 use std::cell::Cell;
 
 /// Reading one record. The unit of all costs is one access to a directory that is already decoded.
-const READ_COST: u64 = 16;
+pub(crate) const READ_COST: u64 = 16;
 const READ_BYTES_PER_UNIT: usize = 16;
 /// Staging one record. These two bound memory: a budget holds at most 20 MB of keys and values.
 const STAGE_COST: u64 = 32;
