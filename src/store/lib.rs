@@ -74,6 +74,11 @@ pub trait KeyspaceRead {
     fn is_exclusive(&self) -> bool {
         true
     }
+    /// Returns where readers may keep what they have derived from the records. Only a view that never
+    /// changes has one.
+    fn cache(&self) -> Option<&dyn std::any::Any> {
+        None
+    }
 }
 
 impl KeyspaceRead for &dyn KeyspaceRead {

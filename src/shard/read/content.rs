@@ -5,8 +5,9 @@
 //! split off, and its pages released.
 
 use crate::read::decisions::{PathAccess, ShownXattrs, VersionAccess};
-use crate::read::paths::{LookupResult, UserView, Walk, dir_path};
+use crate::read::paths::{LookupResult, UserView, dir_path};
 use crate::read::records::{header, owns_name, parent_link};
+use crate::read::walks::Walk;
 use crate::schema::keys;
 use crate::schema::records::{Page, PageIndex, Upload, decode};
 use crate::schema::steps::Principal;

@@ -5,7 +5,7 @@
 //!
 //! - `records`: the header and other single records.
 //! - `decisions`: the access decisions about one path, and their cost; `explain`: reports them.
-//! - `paths`: path lookup and `stat`, as methods of [`UserView`].
+//! - `paths`: path lookup and `stat`, as methods of [`UserView`]; `walks`: what reads share of that.
 //! - `unchecked`: the same reads for the node itself.
 //! - `trace`: checks the permissions of what a client names by id, wherever it is by now.
 //! - `locate`: finds an entry by its id and a path that it once had.
@@ -35,6 +35,7 @@ mod ranges;
 mod records;
 mod trace;
 mod unchecked;
+mod walks;
 
 pub use background::buckets::{BucketState, buckets};
 pub use background::changes::changes_due;
@@ -64,6 +65,7 @@ pub use records::{
 pub(crate) use records::{dir_record, owns_name};
 pub use trace::{Trace, Traced, may_find_dir, trace};
 pub use unchecked::{deleted, list, lookup, policies, resolve, stat, versions, xattrs};
+pub use walks::WalkCache;
 
 pub use crate::state::intents::is_removed;
 pub use crate::state::resolve::strip_shard_prefix;

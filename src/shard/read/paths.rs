@@ -7,6 +7,7 @@
 use crate::delegations::has_writer_below;
 use crate::read::decisions::{PathAccess, Steps};
 use crate::read::records::{dir_record, header, owns_name, parent_link, root_inode};
+use crate::read::walks::{Walk, WalkCache};
 use crate::schema::keys;
 use crate::schema::links::without_names;
 use crate::schema::records::{DirRecord, Entry, ParentLink, decode};
@@ -27,7 +28,6 @@ use dfs_core::types::{
 };
 use dfs_proto::{DirInfo, EntryInfo, SubtreeTag};
 use dfs_store::KeyspaceRead;
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
@@ -57,17 +57,6 @@ pub enum LookupResult {
 /// Passes every check.
 static UNCHECKED: Principal = Principal::NODE;
 
-/// What a walk has passed.
-#[derive(Clone)]
-pub(crate) struct Walk {
-    pub ancestors: Rc<Ancestors>,
-    /// The directory for the path's last name; `None`: it is missing, or the path is the shard's root.
-    pub parent: Option<Inode>,
-    has_intents: bool,
-    /// See [`PathAccess::is_locked`].
-    is_locked: bool,
-}
-
 /// What is at a path, or why there is nothing.
 pub(crate) type Found = Result<LookupResult, Reason>;
 
@@ -84,8 +73,8 @@ pub struct UserView<'a> {
     pub(crate) view: &'a dyn KeyspaceRead,
     pub(crate) user: &'a Principal,
     pub(crate) steps: Steps,
-    /// The path of the previous parent with the walk to it. The paths of a batch mostly share it.
-    last_walk: RefCell<Option<(String, Walk)>>,
+    /// For a view that has no cache of its own.
+    walks: WalkCache,
 }
 
 impl<'a> UserView<'a> {
@@ -95,7 +84,7 @@ impl<'a> UserView<'a> {
             view,
             user,
             steps: Steps::default(),
-            last_walk: RefCell::default(),
+            walks: WalkCache::default(),
         }
     }
 
@@ -180,43 +169,29 @@ impl<'a> UserView<'a> {
     /// `redirect` and `busy`, as [`lookup`](Self::lookup).
     pub(crate) fn walk(&self, path: &DfsPath) -> Result<(Walk, Found)> {
         let view = self.view;
-        let parent_path = path.as_str().trim_end_matches(|it| it != '/');
-        if let Some((known, walk)) = &*self.last_walk.borrow()
-            && known == parent_path
-            && let Some((parent, name)) = walk.parent.zip(path.name())
-        {
-            return self.last_step(path, walk.clone(), parent, &name);
-        }
-        let has_intents = has_intents(view)?;
-        let link = parent_link(view)?;
-        let prefix = link.as_ref().map_or(String::new(), ParentLink::prefix);
-        if has_intents && !has_path(view)? || strip_shard_prefix(path.as_str(), &prefix).is_none() {
-            return Err(Reason::WrongShard.at(path));
-        }
-        let mut walk = Walk {
-            ancestors: Rc::new(ancestors_of_root(link.as_ref())),
-            parent: None,
-            has_intents,
-            is_locked: false,
+        let shared = view.cache().and_then(|cache| cache.downcast_ref());
+        let walks = shared.unwrap_or(&self.walks);
+        let (mut walk, mut at) = match walks.nearest(path) {
+            Some(cached) => cached,
+            None => (self.start_walk(path)?, root_inode(view)?),
         };
-        let mut at = root_inode(view)?;
-        let mut names = path
-            .names()
-            .zip(1_u16..)
-            .skip(walk.ancestors.count)
-            .peekable();
-        while let Some((name, depth)) = names.next() {
-            enter(view, Rc::make_mut(&mut walk.ancestors), at)?;
-            if names.peek().is_none() {
+        let last = path.depth();
+        let passed = walk.ancestors.count - usize::from(walk.parent.is_some());
+        for name in path.names().skip(passed) {
+            if walk.parent.is_none() {
+                enter(view, Rc::make_mut(&mut walk.ancestors), at)?;
                 walk.parent = Some(at);
-                self.last_walk
-                    .replace(Some((parent_path.to_owned(), walk.clone())));
+                walks.note(path, last - walk.ancestors.count, &walk);
+            }
+            if walk.ancestors.count == last {
                 return self.last_step(path, walk, at, &name);
             }
+            walk.parent = None;
             match self.step(path, &mut walk, at, &name)? {
                 Some(Entry::Dir { inode, .. }) => at = inode,
                 Some(Entry::Junction { .. }) => return Err(Reason::WrongShard.at(path)),
                 Some(Entry::File { file, .. }) => {
+                    let depth = walk.ancestors.count as u16;
                     let kind = file.kind();
                     return Ok((walk, Err(Reason::AncestorNotDir { depth, kind })));
                 }
@@ -225,6 +200,23 @@ impl<'a> UserView<'a> {
         }
         let record = dir_record(view, at)?;
         Ok((walk, Ok(LookupResult::Dir { inode: at, record })))
+    }
+
+    /// Returns the walk to the shard's root.
+    fn start_walk(&self, path: &DfsPath) -> Result<Walk> {
+        let view = self.view;
+        let has_intents = has_intents(view)?;
+        let link = parent_link(view)?;
+        let prefix = link.as_ref().map_or(String::new(), ParentLink::prefix);
+        if has_intents && !has_path(view)? || strip_shard_prefix(path.as_str(), &prefix).is_none() {
+            return Err(Reason::WrongShard.at(path));
+        }
+        Ok(Walk {
+            ancestors: Rc::new(ancestors_of_root(link.as_ref())),
+            parent: None,
+            has_intents,
+            is_locked: false,
+        })
     }
 
     /// Returns an entry of the directory that a walk has just entered.

@@ -8,6 +8,7 @@ use super::attrs::{chown, set_xattr};
 use super::content_support::{append, chunks, data, reserve, stage};
 use super::namespace::{check, remove_if, shard_with};
 use crate::read;
+use crate::read::UserView;
 use crate::schema::command::Principal;
 use crate::testing::{
     TestShard, admin, ann, bob, mkdir, mkdir_all, path, put, remove, rename, set_attrs, set_policy,
@@ -385,5 +386,30 @@ fn owner_or_remover_undeletes_and_owner_of_entry_or_directory_purges() {
     for user in [ann(), bob()] {
         shard.put("/d/bob", "", Absent);
         shard.op_as(user, purge("/d/bob"));
+    }
+}
+
+#[test]
+fn earlier_walks_change_no_result() {
+    let mut shard = TestShard::default();
+    for op in [
+        mkdir_all("/a/b/c/d"),
+        mkdir_all("/a/bb/c"),
+        chmod("/a/b", 0o700),
+    ] {
+        shard.op_as(admin(), op);
+    }
+    let paths = "/ /a /x /a/b /a/bb /a/b/c /a/bb/c /a/b/c/d /a/bb/c/x /a/x/y/z";
+    let user = bob();
+    let shared = UserView::new(&shard.keyspace, &user);
+    for first in paths.split(' ') {
+        for at in paths
+            .split(' ')
+            .flat_map(|second| [first, second])
+            .map(path)
+        {
+            let fresh = UserView::new(&shard.keyspace, &user);
+            assert_eq!(shared.lookup(&at), fresh.lookup(&at), "{at} after {first}");
+        }
     }
 }

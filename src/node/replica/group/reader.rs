@@ -13,6 +13,7 @@ use dfs_core::limits::READ_VIEW_AGE_MAX;
 use dfs_core::types::ReadLevel;
 use dfs_env::Env;
 use dfs_raft::RaftGroup;
+use dfs_shard::read::WalkCache;
 use dfs_store::{KeyspaceRead, VisitRecord};
 use std::any::Any;
 use std::cell::RefCell;
@@ -162,6 +163,7 @@ pub struct CachedView<V = GroupView> {
     records_max: usize,
     /// The last range in which a scan has found nothing. Every lookup first scans for intents.
     empty_range: RefCell<Range<Vec<u8>>>,
+    walks: WalkCache,
 }
 
 impl<V> CachedView<V> {
@@ -172,6 +174,7 @@ impl<V> CachedView<V> {
             records: RefCell::default(),
             records_max: if reads > 1 { CACHED_RECORDS_MAX } else { 0 },
             empty_range: RefCell::default(),
+            walks: WalkCache::default(),
         }
     }
 }
@@ -209,6 +212,10 @@ impl<V: KeyspaceRead> KeyspaceRead for CachedView<V> {
 
     fn is_exclusive(&self) -> bool {
         self.view.is_exclusive()
+    }
+
+    fn cache(&self) -> Option<&dyn Any> {
+        Some(&self.walks)
     }
 }
 
