@@ -49,7 +49,9 @@ def test_the_public_search_crosses_shards_and_fails_if_it_skips_a_part(cluster, 
     publish(s3, bucket)
     cluster.dfs("shard", "split", f"{top}/web/deep")
     found = cluster.json("access", "--public", top)["entries"]
-    assert [it["path"] for it in found] == [f"{top}/{key}" for key in ("by-acl", "dir", "web/a", "web/deep/b")]
+    assert [it["path"] for it in found] == [
+        f"{top}/{key}" for key in ("by-acl", "dir", "web/a", "web/deep/b")
+    ]
     assert cluster.api("GET", f"/v1/public{top}/web/deep").json()["entries"] == found[3:]
     deny = {
         "Effect": "Deny",
