@@ -320,11 +320,14 @@ def test_wrong_clocks_and_modification_times_expire_nothing(new_cluster, tmp_pat
     provide("need", "faketime", "faketime")
     library = next(Path(shutil.which("faketime")).resolve().parents[1].glob("lib*/**/libfaketimeMT.so.1"))
     fake = {"LD_PRELOAD": str(library), "DONT_FAKE_MONOTONIC": "1", "FAKETIME_CACHE_DURATION": "1"}
-    clock = tmp_path / "clock"
-    clock.write_text("+0d")
-    # Of two nodes only the first votes, so it cannot hand the shard over.
-    cluster = new_cluster(1, env=fake | {"FAKETIME_TIMESTAMP_FILE": str(clock)})
-    cluster.add_node()
+
+    def set_clock(node, offset):
+        (tmp_path / "new").write_text(offset)
+        clock = (tmp_path / "new").replace(tmp_path / f"clock{node}")
+        return fake | {"FAKETIME_TIMESTAMP_FILE": str(clock)}
+
+    cluster = new_cluster(1, env=set_clock(0, "+0d"))
+    cluster.add_node(env=set_clock(1, "+0d"))
     s3, bucket = cluster.s3(), cluster.bucket()
     subprocess.check_call(["touch", "-d", "2001-01-01", tmp_path / "old"])
     cluster.dfs("put", "-p", tmp_path / "old", f"/s3/{bucket}/old")
@@ -335,8 +338,9 @@ def test_wrong_clocks_and_modification_times_expire_nothing(new_cluster, tmp_pat
         return subprocess.run(command, env=cluster.env | env, capture_output=True, timeout=60)
 
     until(lambda: attempt(fake | {"FAKETIME": "+5d"}).returncode == 0, "a client that is ahead runs")
-    clock.with_suffix(".new").write_text("+5d")
-    clock.with_suffix(".new").replace(clock)
+    # A node with the right time would take the shard over, and run the rules.
+    set_clock(0, "+5d")
+    set_clock(1, "+9d")
     until(lambda: b"does not agree with the majority" in attempt({}).stderr, "the run is skipped")
     cluster.dfs("stat", f"/s3/{bucket}/old")
 
