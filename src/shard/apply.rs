@@ -59,6 +59,8 @@ pub fn apply_bytes(batch: &mut WriteBatch<'_>, command: &[u8]) -> Result<ApplyOu
 /// Applies one command to the write batch; see [`apply_bytes`].
 pub fn apply(batch: &mut WriteBatch<'_>, command: &Command) -> Result<ApplyOutput> {
     assert!(!batch.has_new_layout(), "the batch must be finished first");
+    // Replicas differ in which entries share a write batch, so none may use the paths of another.
+    batch.start_budget();
     let output = run_command(batch, command)?;
     delegations::table::store_recalls(batch)?;
     Ok(output)
@@ -116,8 +118,6 @@ fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutpu
     batch.advance_time(proposal.time);
     let mut applied = ApplyOutput::default();
     let mut shares = Shares::default();
-    // Replicas differ in which entries share a write batch.
-    batch.clear_path_cache();
     for request in &proposal.requests {
         let run =
             |batch: &mut WriteBatch<'_>| sessions::apply_request(batch, request, proposal.wall);

@@ -319,7 +319,10 @@ impl<'v> WriteBatch<'v> {
         debug_assert!(!matches!(key[0], keys::HEADER | keys::DIRS));
         match key[0] {
             keys::INTENTS => self.intent_dirs = None,
-            keys::PARENT_LINK => self.link = OnceCell::new(),
+            keys::PARENT_LINK => {
+                self.link = OnceCell::new();
+                self.set_reattached();
+            }
             _ => {}
         }
         let bytes = key.len() + value.as_ref().map_or(0, Bytes::len);

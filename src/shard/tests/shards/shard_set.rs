@@ -21,6 +21,8 @@ use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
 
 pub const FIRST: GroupId = GroupId::FIRST;
+/// A replay copies the shard, which would take too long for a larger one.
+const REPLAYED_RECORDS_MAX: usize = 200;
 
 /// A replica whose tree is in the shared keyspace.
 pub struct SharedView<'a> {
@@ -68,6 +70,8 @@ pub struct ShardSet {
     /// Builds requests, and has the time of all shards.
     pub client: TestShard,
     pub totals: Totals,
+    /// The last command that changed each small shard, between the records before and after it.
+    previous: BTreeMap<GroupId, (MemKeyspace, Command, MemKeyspace)>,
 }
 
 /// Sums over the commands of all shards.
@@ -97,6 +101,7 @@ impl ShardSet {
             shards: BTreeMap::new(),
             client: TestShard::new(policy()),
             totals: Totals::default(),
+            previous: BTreeMap::new(),
         };
         let records = set.client.keyspace.0.clone().into_iter();
         set.add(FIRST, records.map(|(key, row)| (key, Some(row))).collect());
@@ -185,11 +190,12 @@ impl ShardSet {
         let (other_output, other_new, other_changes) = run(&self.shards[&shard].alone);
         assert_eq!((&output, &new), (&other_output, &other_new));
         self.write_shared(shard, changes);
-        self.shards
-            .get_mut(&shard)
-            .unwrap()
-            .alone
-            .write(other_changes);
+        let alone = &mut self.shards.get_mut(&shard).unwrap().alone;
+        let before = (alone.0.len() <= REPLAYED_RECORDS_MAX).then(|| alone.clone());
+        alone.write(other_changes);
+        if let Some(before) = before {
+            self.replay_with_previous(shard, before, command, &output.0);
+        }
         for SplitOff { group, records, .. } in new {
             self.add(group, records);
             self.install_raft_snapshot(shard);
@@ -199,6 +205,35 @@ impl ShardSet {
         self.totals.work_for_sizes += work_for_sizes;
         self.totals.dropped += output.tasks.iter().map(|task| task.dropped).sum::<u64>();
         output
+    }
+
+    /// Asserts that a command has the same effect in one write batch with the command before it, as on a
+    /// replica that lags.
+    fn replay_with_previous(
+        &mut self,
+        shard: GroupId,
+        before: MemKeyspace,
+        command: &Command,
+        output: &ApplyOutput,
+    ) {
+        let after = self.shards[&shard].alone.clone();
+        if let Some((mut records, first, between)) = self.previous.get(&shard).cloned()
+            && between == before
+        {
+            let view = ShardView::new(&records as &dyn KeyspaceRead).unwrap();
+            let mut batch = WriteBatch::new(&view).unwrap();
+            apply(&mut batch, &first).unwrap();
+            if !batch.has_new_layout() {
+                assert_eq!(&apply(&mut batch, command).unwrap(), output);
+                let changes = view.to_stored(batch.finish()).unwrap();
+                records.write(changes);
+                assert!(records == after, "{command:?} after {first:?}");
+            }
+        }
+        if before != after {
+            self.previous
+                .insert(shard, (before, command.clone(), after));
+        }
     }
 
     /// Asserts that all replicas are consistent, and that those of a shard have the same records.

@@ -19,6 +19,14 @@ use dfs_store::meta::TREE_TABLES;
 use proptest::prelude::*;
 
 #[test]
+fn a_split_right_after_a_rename_sees_the_new_path() {
+    let mut set = ShardSet::with(&["/a/b/c"], &["/a", "/a/b/c"]);
+    set.op(rename("/a", "/z", Replacement::Never));
+    set.split("/z/b").unwrap();
+    set.check();
+}
+
+#[test]
 fn each_path_is_served_by_exactly_one_shard() {
     let mut set = ShardSet::with(&["/a/b", "/c"], &[]);
     set.op(put("/a/f", "one", Absent));
