@@ -394,8 +394,11 @@ impl Sequencer {
         if first.is_some_and(|(_, it)| matches!(it.pairing, Some(Pairing::Target(_)))) {
             // Its source may be behind half of an exchange, which has no right order. The queues need
             // not show that: the source may be in a later page, or in a shard that is split off later.
+            // But a source that they do not show may also precede the cursor.
+            let is_cycle = first.is_some_and(|(shard, it)| may_follow_source(shard, it));
             let is_exchange = |it: &Item| matches!(it.pairing, Some(Pairing::Exchange(_)));
-            let exchanges = renames().filter(|(_, head)| is_exchange(head));
+            let exchanges = renames()
+                .filter(|(_, head)| is_exchange(head) && (is_cycle || !self.would_overtake(head)));
             first = exchanges.min_by_key(rank).or(first);
         }
         let Some((shard, pair)) = first.map(|(shard, head)| (shard, head.pair())) else {
@@ -414,6 +417,14 @@ impl Sequencer {
             head.pairing = None;
         }
         Ok(())
+    }
+
+    /// Returns whether an earlier change of the entry that a half moves is still queued. The clocks
+    /// decide, because the other half may be in a shard that is not followed yet.
+    fn would_overtake(&self, half: &Item) -> bool {
+        let id = |item: &Item| item.change.as_ref().map(|change| change.id);
+        let mut queued = self.streams.values().flat_map(|stream| &stream.queue);
+        queued.any(|it| id(it) == id(half) && it.txn != half.txn && it.time < half.time)
     }
 
     fn deliver(&mut self, step: Step) -> Option<WatchEvent> {
@@ -463,33 +474,66 @@ impl Sequencer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::watch::EventKind;
+    use dfs_core::types::{DfsPath, Timestamp};
 
-    #[test]
-    fn an_exchange_breaks_a_cycle_before_a_target_overtakes_its_source() {
-        let half = |txn, pairing: fn(FileId) -> Pairing| Item {
+    fn change(file: u64) -> Item {
+        Item {
             revision: Revision(1),
             time: Default::default(),
-            txn: Some(TxnId(txn)),
-            change: None,
-            pairing: Some(pairing(FileId(txn))),
+            txn: None,
+            change: Some(EntryChange {
+                path: DfsPath::root(),
+                id: FileId(file),
+                kind: EventKind::Attrs,
+            }),
+            pairing: None,
             leaves: Vec::new(),
             joins: Vec::new(),
             boundary: None,
-        };
-        let shards = [GroupId(1), GroupId(2), GroupId(3)];
-        let queues = [
-            [half(1, Pairing::Target), half(2, Pairing::Exchange)],
-            [half(2, Pairing::Exchange), half(1, Pairing::Source)],
-            // Their sources have not been fetched.
-            [half(3, Pairing::Target), half(4, Pairing::Target)],
-        ];
+        }
+    }
+
+    fn half(file: u64, pairing: fn(FileId) -> Pairing) -> Item {
+        Item {
+            time: Timestamp::default().plus_ms(1),
+            txn: Some(TxnId(file)),
+            pairing: Some(pairing(FileId(file))),
+            ..change(file)
+        }
+    }
+
+    /// Returns the file whose half goes alone when the heads of all queues are blocked.
+    fn first_alone(queues: Vec<Vec<Item>>) -> FileId {
+        let shards: Vec<GroupId> = (1..).map(GroupId).take(queues.len()).collect();
         let cluster = ClusterId([7; 16]);
-        let cursor = Cursor::new(cluster, shards.map(|it| (it, Revision(0))).into());
-        let mut sequencer = Sequencer::new(cluster, &cursor);
+        let revisions = shards.iter().map(|it| (*it, Revision(0))).collect();
+        let mut sequencer = Sequencer::new(cluster, &Cursor::new(cluster, revisions));
         for (stream, queue) in sequencer.streams.values_mut().zip(queues) {
             stream.queue = queue.into();
         }
         sequencer.unblock(&shards).unwrap();
-        assert_eq!(sequencer.unpaired, [(TxnId(2), FileId(2))].into());
+        assert_eq!(sequencer.unpaired.len(), 1);
+        sequencer.unpaired.first().unwrap().1
+    }
+
+    #[test]
+    fn an_exchange_breaks_a_cycle_before_a_target_overtakes_its_source() {
+        let queues = vec![
+            vec![half(1, Pairing::Target), half(2, Pairing::Exchange)],
+            vec![half(2, Pairing::Exchange), half(1, Pairing::Source)],
+            // Their sources have not been fetched.
+            vec![half(3, Pairing::Target), half(4, Pairing::Target)],
+        ];
+        assert_eq!(first_alone(queues), FileId(2));
+    }
+
+    #[test]
+    fn a_target_whose_source_precedes_the_cursor_lets_no_exchange_overtake_a_change() {
+        let queues = vec![
+            vec![half(1, Pairing::Target), change(2)],
+            vec![half(2, Pairing::Exchange)],
+        ];
+        assert_eq!(first_alone(queues), FileId(1));
     }
 }
