@@ -368,3 +368,36 @@ proptest! {
         run.shard.purge_all();
     }
 }
+
+/// Few random histories have this sequence.
+#[test]
+fn a_removed_directory_waits_for_its_trash_in_shard_and_model() {
+    let at = crate::testing::path;
+    let mkdir = Op::Mkdir {
+        path: at("/a/b"),
+        parents: true,
+        attrs: Default::default(),
+        posix: None,
+    };
+    let set = Box::new(Policy {
+        trash_ms: Some(2 * TRASH_MS),
+        ..Policy::default()
+    });
+    let keep_longer = Op::SetPolicy {
+        path: at("/a"),
+        set,
+        reset: false,
+    };
+    let remove = |path| Op::Remove {
+        path,
+        what: dfs_proto::Removal::Tree,
+        precondition: Precondition::Any,
+        purge: false,
+        posix: None,
+    };
+    let mut run = Run::new();
+    run.step(&Step::AdvanceTime(0));
+    for op in [mkdir, keep_longer, remove(at("/a/b")), remove(at("/a"))] {
+        run.step(&Step::Request(vec![PlannedOp { op, stale: None }], false));
+    }
+}

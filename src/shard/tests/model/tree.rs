@@ -43,6 +43,8 @@ pub struct Dir {
     /// Oldest first.
     pub trash: Vec<Removed>,
     pub trash_ms: Option<u64>,
+    /// The latest due time that a deletion at or below it has ever had.
+    pub trash_due: u64,
     /// That of the root stands for the quota of the user, who owns everything.
     pub quota: Quota,
     /// The name and the staged bytes of each unfinished upload, and when it expires.
@@ -87,6 +89,17 @@ impl Node {
             Some(XattrChange::Remove(name)) => drop(all.0.remove(&name).ok_or(Code::NotFound)?),
         }
         Ok(())
+    }
+
+    /// Brings `trash_due` up to date at and below this node, and returns it.
+    fn raise_trash_due(&mut self) -> u64 {
+        let Item::Dir(dir) = &mut self.item else {
+            return 0;
+        };
+        let below = dir.entries.values_mut().map(Node::raise_trash_due);
+        let own = dir.trash.iter().map(|row| row.due);
+        dir.trash_due = below.chain(own).fold(dir.trash_due, u64::max);
+        dir.trash_due
     }
 
     /// Empties the trash of every directory at or below this one.
@@ -166,9 +179,14 @@ impl Place<'_> {
         own.map(|(_, bytes, _)| bytes).sum()
     }
 
-    fn discard(&mut self, now: u64) {
+    /// Returns until when the entry is kept if it is removed now.
+    fn due(&mut self, now: u64) -> u64 {
+        let below = self.node().map_or(0, Node::raise_trash_due);
+        below.max(now + self.trash_ms)
+    }
+
+    fn discard(&mut self, due: u64) {
         let name = self.name.clone();
-        let due = now + self.trash_ms;
         let node = self.dir.entries.remove(&name);
         self.dir
             .trash
@@ -229,6 +247,7 @@ impl Model {
             }
         }
         *self = changed;
+        self.root.raise_trash_due();
         Ok(())
     }
 
@@ -393,10 +412,8 @@ impl Model {
             }
             _ => {}
         }
-        if purge {
-            place.trash_ms = 0;
-        }
-        place.discard(now);
+        let due = if purge { now } else { place.due(now) };
+        place.discard(due);
         Ok(())
     }
 
@@ -425,7 +442,8 @@ impl Model {
                     return Err(Code::NotEmpty);
                 }
                 (Item::Dir(_), Item::Dir(_)) | (Item::File(_), Item::File(_)) => {
-                    target.discard(now)
+                    let due = target.due(now);
+                    target.discard(due);
                 }
                 _ => return Err(Code::Conflict),
             }
