@@ -71,10 +71,7 @@ impl AdminWorkload {
 
     /// Splits off or merges a name range. Half of the directories stay whole, so that they can be merged.
     fn divide(&mut self) {
-        let dir = self
-            .rng
-            .pick(&self.dirs[..self.dirs.len().div_ceil(2)])
-            .clone();
+        let dir = self.rng.pick(&self.dirs[..self.dirs.len() / 2]).clone();
         let at = *self.rng.pick(&["f2", "f6", "z"]);
         if self.attempt(&["split", &dir, "--at", at]) {
             self.stats.range_splits += 1;
@@ -105,6 +102,10 @@ impl AdminWorkload {
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         if let Some(code) = rejection_code(&stderr) {
             assert!(EXPECTED_CODES.contains(&&*code), "shard {args:?}: {stderr}");
+        }
+        if args[0] == "merge" && !output.status.success() {
+            // Merges have the most preconditions. This explains a run in which none succeeds.
+            println!("torture: shard {args:?}: {}", stderr.trim());
         }
         output.status.success()
     }

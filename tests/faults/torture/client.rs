@@ -23,6 +23,11 @@ const PARTS_MAX: usize = 4;
 const SNAPSHOT_PERCENT: u64 = 2;
 /// Percentage of the operations that are followed by a new policy. Half of these are applied.
 const POLICY_PERCENT: u64 = 3;
+/// Percentage of the operations that are followed by a rename in [`MERGEABLE_DIR`].
+const RENAME_PERCENT: u64 = 10;
+/// A directory in which each client only renames one entry. Their own directories soon have the
+/// upload of a killed command, which prevents merges until it expires.
+pub const MERGEABLE_DIR: &str = "/mergeable";
 
 /// The final state of a client.
 pub struct ClientReport {
@@ -31,6 +36,8 @@ pub struct ClientReport {
     pub retries: u64,
     /// Number of files that `policy apply` has rewritten.
     pub rewritten: u64,
+    /// The path of its entry in [`MERGEABLE_DIR`].
+    pub renamed: String,
 }
 
 /// State shared by all clients.
@@ -75,6 +82,9 @@ impl Client {
         assert!(matches!(made, Outcome::Done(_)), "{made:?}");
         let top = format!("/c{}", self.number);
         policies::set_random(&mut self.driver, &top);
+        let mut renamed = format!("{MERGEABLE_DIR}{top}");
+        let made = self.driver.mutate(&["mkdir", &renamed]);
+        assert!(matches!(made, Outcome::Done(_)), "{made:?}");
         let mut rewritten = 0;
         let mut snapshots = ClientSnapshots::default();
         while !self.shared.stop.load(Ordering::Relaxed) {
@@ -103,13 +113,20 @@ impl Client {
                     rewritten += policies::apply(&mut self.driver, &top, &mut self.files);
                 }
             }
-            self.shared.done.fetch_add(1, Ordering::Relaxed);
+            let done = self.shared.done.fetch_add(1, Ordering::Relaxed);
+            if self.driver.rng.percent(RENAME_PERCENT) {
+                let to = format!("{MERGEABLE_DIR}{top}-{done}");
+                let moved = self.driver.mutate(&["mv", &renamed, &to]);
+                assert!(matches!(moved, Outcome::Done(_)), "{to}: {moved:?}");
+                renamed = to;
+            }
         }
         snapshots.verify_all(&mut self.driver, self.number);
         ClientReport {
             files: self.files,
             retries: self.driver.retries,
             rewritten,
+            renamed,
         }
     }
 

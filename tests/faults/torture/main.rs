@@ -20,7 +20,7 @@ mod rng;
 mod snapshots;
 
 use admin::AdminWorkload;
-use client::{Client, Shared};
+use client::{Client, MERGEABLE_DIR, Shared};
 use driver::ClusterTarget;
 use model::SUBDIR_NAMES;
 use nemesis::{Fault, Hosts};
@@ -135,6 +135,7 @@ fn torture() {
         !hosts.disks.is_empty()
     );
 
+    cluster.dfs(&["mkdir", MERGEABLE_DIR]).ok();
     let rng = SeededRng::new(seed);
     let shared = Arc::new(Shared {
         stop: false.into(),
@@ -160,7 +161,7 @@ fn torture() {
             &target,
             rng.fork(clients + 1),
             shared.clone(),
-            dirs.collect(),
+            dirs.chain([MERGEABLE_DIR.to_owned()]).collect(),
         );
         let admin = scope.spawn(move || admin.run());
         let until = Instant::now() + Duration::from_secs_f64(minutes * 60.0);
@@ -207,8 +208,12 @@ fn torture() {
     );
     for (number, report) in reports.iter().enumerate() {
         check::directory(&cluster, number, &report.files);
+        cluster.dfs(&["stat", &report.renamed]).ok();
     }
     check::contended_files(&cluster, &shared);
+    let listing = cluster.dfs(&["--json", "ls", MERGEABLE_DIR]).json();
+    let listed = listing["entries"].as_array().unwrap().len() as u64;
+    assert_eq!(listed, clients);
     cluster.until_health("green", GREEN_WITHIN);
     // Scrub to find flipped bits in chunks that have not been read since.
     cluster.dfs(&["scrub", "--now"]).ok();
