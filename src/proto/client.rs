@@ -17,6 +17,7 @@ use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::delegation::{DelegationRequest, DelegationResponse};
 use crate::read::access::{ACTIONS_MAX, AccessFor, AccessReport};
 use crate::read::bucket::BucketInfo;
+use crate::read::chunks::{ChunkQuery, ChunkResponse};
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
@@ -290,6 +291,8 @@ pub enum ClientRequest {
         /// `None`: the documents that a gateway applies, which only an administrator may ask for.
         action: Option<PolicyAction>,
     },
+    /// Asks whether chunks are stored, offline or lost.
+    Chunks(ChunkQuery),
 }
 
 /// The response to a [`ClientRequest`]. Any request may get `Failed`.
@@ -405,4 +408,5 @@ pub enum ClientResponse {
     Outboards(#[serde(deserialize_with = "codec::at_most::<_, _, RANGES_MAX>")] Vec<Bytes>),
     Access(AccessReport),
     Bucket(BucketInfo),
+    Chunks(ChunkResponse),
 }

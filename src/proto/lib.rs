@@ -28,6 +28,7 @@
 //! | `read::in_snapshot` | which snapshot a response comes from |
 //! | `read::access` | who may do what with a path, and what is public |
 //! | `read::routes` | the queries for some of the routes |
+//! | `read::chunks` | whether chunks are stored, offline or lost |
 //! | `read::lifecycle` | the rules of a bucket, and the time by which they run |
 //! | `read::scan` | the keys of a bucket in S3's order |
 //! | `read::find`, `read::filter`, [`glob`] | searches, their conditions, and name patterns |
@@ -137,6 +138,10 @@ pub use read::access::{
     AccessFor, AccessReport, Decision, PublicAction, PublicActions, TagsWithheld,
 };
 pub use read::bucket::BucketInfo;
+pub use read::chunks::{
+    CHUNK_STATES_MAX, ChunkQuery, ChunkResponse, ChunkState, ChunkStates, LossPage, LossQuery,
+    NodeDamage, UnreadableChunk,
+};
 pub use read::dir::{DirInfo, SettingKind, SubtreeTag};
 pub use read::filter::{Filter, Matcher, SizeTest};
 pub use read::find::{FindItem, FindPage, FindPosition, FindRequest};

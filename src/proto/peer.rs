@@ -26,6 +26,7 @@ use crate::cluster::heartbeat::{
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::join_secret;
 use crate::cluster::view::ClusterView;
+use crate::read::chunks::{ChunkResponse, LossQuery, NodeDamage};
 use crate::read::info::{FsckPart, FsckReport};
 use bytes::Bytes;
 use dfs_core::codec;
@@ -306,6 +307,10 @@ pub enum PeerRequest {
     JoinWithSecret(Box<join_secret::Request>, [u8; 32]),
     /// A request about the CA.
     Ca(crate::ca::CaPeerRequest),
+    /// Returns what the receiver knows about unreadable chunks.
+    Damage,
+    /// Asks the leader of a shard about the unreadable chunks that it references.
+    Losses(GroupId, LossQuery),
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -382,6 +387,8 @@ pub enum PeerResponse {
     Bulk(bulk::BulkResponse),
     JoinWithSecret(Box<join_secret::Response>),
     Ca(crate::ca::CaPeerResponse),
+    Damage(NodeDamage),
+    Losses(Box<ChunkResponse>),
 }
 
 /// One Raft message to a replica.

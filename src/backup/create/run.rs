@@ -70,7 +70,7 @@ impl BackupRun {
     }
 
     /// Reports a failed read and returns `None` if only this entry is affected: the user may not read
-    /// it, or the cluster has lost it. Any other error, and any at the root, ends the backup.
+    /// it, or its content is lost or offline. Any other error, and any at the root, ends the backup.
     pub(super) async fn unless_unreadable<T>(
         &self,
         path: &DfsPath,
@@ -80,7 +80,8 @@ impl BackupRun {
             Ok(value) => return Ok(Some(value)),
             Err(error) => error.at(path),
         };
-        let is_unreadable = lacks_permission(&error) || error.code == Code::Corrupt;
+        let is_unreadable =
+            lacks_permission(&error) || error.is_unreadable_chunk() || error.code == Code::Corrupt;
         if !is_unreadable || *path == self.root {
             return Err(error);
         }

@@ -3,8 +3,13 @@
 use dfs_core::error::{AccessReason, Code, Error, Reason, Result, VersioningReason};
 use dfs_core::types::{DfsPath, GroupId};
 
-/// Returns true for failures that a retry may resolve.
+/// Returns true for failures that a retry may resolve, and that other files would meet too.
 pub(crate) fn is_transient(error: &Error) -> bool {
+    is_transient_or_offline(error) && !error.is_unreadable_chunk()
+}
+
+/// Like [`is_transient`], and also true for an offline chunk. A handle keeps its changes then.
+pub(crate) fn is_transient_or_offline(error: &Error) -> bool {
     error.code == Code::Unavailable || error.code.is_retryable()
 }
 

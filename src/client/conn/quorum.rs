@@ -71,6 +71,12 @@ impl ConnectionPool {
         }
     }
 
+    /// Records a node's report that these nodes are down, for [`Self::is_down`].
+    pub(crate) fn record_down(&self, nodes: &[NodeId]) {
+        let now = self.env.clock.now();
+        self.state.lock().peers.record_down(nodes, now);
+    }
+
     /// Returns whether a node has been reported down, and this client cannot connect to it either.
     /// Tries all such nodes at once, since the caller is about to ask for the next.
     pub(crate) async fn is_down(&self, node: NodeId) -> bool {

@@ -171,6 +171,7 @@ impl Holder {
             | R::Pin { .. }
             | R::Known(_)
             | R::Confirm { .. }
+            | R::Chunks(_)
             | R::Staged { .. }
             | R::LocateChunks { .. }
             | R::Account(_)

@@ -2,7 +2,7 @@
 //! one is slow, down or has a corrupt copy. An owner that is busy with the same user's other
 //! requests has not failed and is retried. Every read of a chunk goes through this file.
 
-use crate::api::error::{invalid_response, is_transient, user_error};
+use crate::api::error::{invalid_response, is_transient, is_transient_or_offline, user_error};
 use crate::client::Client;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
@@ -13,9 +13,9 @@ use crate::download::request::{
 use crate::download::sink::{MemorySink, Sink};
 use crate::rpc::busy::BusyWait;
 use crate::transfer::pacer::Pacer;
-use crate::version::OpenVersion;
+use crate::version::{OpenVersion, UnreadableChunks};
 use bytes::Bytes;
-use dfs_core::error::{Code, Error, Reason, Result, nodes_are_down};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{ChunkRange, NodeId};
 use dfs_proto::LocatedExtent;
@@ -44,6 +44,9 @@ const SOLE_OWNER_STRIKES_MAX: u32 = 4;
 const LAST_OWNER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time allowed to connect to an owner, which takes several round trips.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time allowed for the query about a chunk's state, in which a node may wait for a dead one.
+const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fetches ranges for one read.
 #[derive(Clone, Copy)]
@@ -106,8 +109,9 @@ impl<'a> Fetcher<'a> {
     /// Fetches a range into `sink` and calls `on_progress` with each increment of bytes received.
     ///
     /// # Errors
-    /// `corrupt` if no owner returned bytes that match the chunk's hash; `conflict` if the version
-    /// has expired; `unavailable` while an owner that may have the chunk does not respond.
+    /// `Reason::ChunkLost` if no owner returned bytes that match the chunk's hash; `conflict` if the
+    /// version has expired; `Reason::ChunkOffline` if the nodes that may have the chunk are down;
+    /// `unavailable` if this client cannot reach them.
     pub(super) async fn fetch(
         self,
         source: &ChunkSource,
@@ -159,10 +163,10 @@ impl<S: Sink> ChunkFetch<'_, S> {
                     busy_wait.succeeded();
                     return Ok(());
                 }
-                Err(error) if is_transient(&error) || is_bad_copy(&error) => error,
+                Err(error) if is_transient_or_offline(&error) || is_bad_copy(&error) => error,
                 Err(error) => return Err(error),
             };
-            if cause.is(Reason::OwnersDown) {
+            if cause.is(Reason::ChunkOffline) {
                 // Only a handoff node can have the chunk now.
                 if std::mem::replace(&mut self.refreshed, true) {
                     return Err(cause);
@@ -171,6 +175,13 @@ impl<S: Sink> ChunkFetch<'_, S> {
                 continue;
             }
             let was_busy = busy_wait.extend_if_busy(&cause, true, &mut retry);
+            let is_stuck = is_transient(&cause) && !was_busy && !self.advanced;
+            if is_stuck
+                && !rpc.pool().waits_for_quorum
+                && let Some(error) = self.ask_state().await.error_of(self.source.range.chunk)
+            {
+                return Err(self.unless_expired(error).await);
+            }
             // The cluster eventually replaces owners that are down.
             let owner_down = is_transient(&cause) && !was_busy && rounds > 0;
             if self.missed && !self.refreshed || owner_down {
@@ -196,14 +207,34 @@ impl<S: Sink> ChunkFetch<'_, S> {
 
     /// Converts the last error into an error about the file.
     async fn explain(&mut self, cause: Error) -> Error {
-        if !self.is_lost() && !is_bad_copy(&cause) {
-            return user_error(cause);
+        // The query also makes a loss known to the cluster.
+        let mut unreadable = self.ask_state().await;
+        unreadable.give_up();
+        if self.is_lost() || is_bad_copy(&cause) {
+            return self.unless_expired(no_intact_copy(&cause)).await;
         }
-        // The chunks of a dropped version are collected, which is not corruption.
-        match self.refresh_proof().await {
-            Ok(()) => no_intact_copy(&cause),
-            Err(error) => error,
+        match unreadable.error_of(self.source.range.chunk) {
+            Some(error) => self.unless_expired(error).await,
+            None => user_error(cause),
         }
+    }
+
+    /// Asks the cluster whether the chunk is stored. It counts as stored if no node responds soon.
+    async fn ask_state(&mut self) -> UnreadableChunks {
+        let proofs = [self.source.proof];
+        let query = Box::pin(self.client.files().unreadable_chunks(&proofs));
+        let limit = STATE_TIMEOUT.min(self.client.rpc.timeout());
+        let response = tokio::time::timeout(limit, query).await;
+        response.ok().and_then(Result::ok).unwrap_or_default()
+    }
+
+    /// Returns the error for a lost or offline chunk, unless the version has expired. The chunks of a
+    /// dropped version are collected, which is not corruption.
+    async fn unless_expired(&mut self, error: Error) -> Error {
+        if error.is(Reason::ChunkOffline) {
+            return error;
+        }
+        self.refresh_proof().await.err().unwrap_or(error)
     }
 
     /// Replaces the proof. Fails if the version has expired.
@@ -252,17 +283,20 @@ impl<S: Sink> ChunkFetch<'_, S> {
                 // Another node would only fetch the fragment from this one.
                 return Err(error);
             }
-            if error.is(Reason::OwnersDown) {
+            if error.is(Reason::ChunkOffline) {
                 // The node has asked all others for fragments. A second such response is final.
                 self.refreshed = true;
                 if self.client.rpc.pool().waits_for_quorum {
                     error.reason = None;
-                } else if transient.as_ref().is_some_and(|e| e.is(Reason::OwnersDown)) {
+                } else if transient
+                    .as_ref()
+                    .is_some_and(|e| e.is(Reason::ChunkOffline))
+                {
                     return Err(error);
                 }
             }
             self.failures += u32::from(!is_busy(&error));
-            if is_transient(&error) {
+            if is_transient_or_offline(&error) {
                 transient = transient.filter(is_busy).or(Some(error));
             } else if is_bad_copy(&error) {
                 self.missed |= error.code == Code::NotFound;
@@ -456,15 +490,11 @@ impl<S: Sink> ChunkFetch<'_, S> {
 /// Returns the error for owners that are down. It is final if all `owners` are.
 fn owners_down(mut down: Vec<NodeId>, owners: usize) -> Error {
     down.sort_unstable();
-    let nodes = nodes_are_down(&down);
-    let message = format!("a part of the file is not available: {nodes}");
+    let error = Error::chunk_offline(&down);
     if down.len() < owners {
-        return Error::unavailable(message);
+        return Error::unavailable(error.message);
     }
-    Error {
-        message,
-        ..Reason::OwnersDown.into()
-    }
+    error
 }
 
 /// Returns true if the node's copy is corrupt or missing; another node may have an intact one. A
@@ -479,9 +509,7 @@ fn no_intact_copy(error: &Error) -> Error {
         Some(path) => format!("{path}: "),
         None => String::new(),
     };
-    Error::corrupt(format!(
-        "no node has an intact copy of its content ({place}{})",
-        error.message
-    ))
-    .hint("put it again or restore it from a backup; `dfs fsck` lists all corrupt files")
+    let mut lost = Error::from(Reason::ChunkLost);
+    lost.message = format!("{} ({place}{})", lost.message, error.message);
+    lost
 }

@@ -210,7 +210,7 @@ impl<'a> TreeGet<'a> {
     ///
     /// Stale reads rescue what is left, so they go on after a lost shard or chunk.
     fn fail(&self, error: Error) -> Result<()> {
-        let is_lost = error.is(Reason::OwnersDown) || error.group_without_quorum().is_some();
+        let is_lost = error.is(Reason::ChunkOffline) || error.group_without_quorum().is_some();
         let is_skipped = is_lost && self.download.options.level == ReadLevel::Stale;
         if is_transient(&error) && !is_skipped || error.code == Code::NoSpace {
             return Err(error);

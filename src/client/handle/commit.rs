@@ -1,6 +1,6 @@
 //! Turns the changes of a handle into a version, and tries again if the file has moved on.
 
-use crate::api::error::{is_transient, lacks_permission};
+use crate::api::error::{is_transient_or_offline, lacks_permission};
 use crate::conn::retry::{Backoff, Retry};
 use crate::handle::compaction::{Changes, fragmented};
 use crate::handle::content::Content;
@@ -129,7 +129,7 @@ impl FileHandle {
                 (attempt.compacted).extend(Some(short).filter(|bytes| !bytes.is_empty()));
             }
             let moves = match Box::pin(self.find_moves()).await {
-                Err(error) if is_transient(&error) => return Err(error),
+                Err(error) if is_transient_or_offline(&error) => return Err(error),
                 // The commit needs none of this, or meets the same error itself.
                 moves => moves.unwrap_or_default(),
             };
@@ -148,7 +148,7 @@ impl FileHandle {
                     error.is(Reason::TooManyExtents) || error.is(Reason::OverBudget);
                 // The owners of the moved bytes may be the only nodes that are down.
                 let had_moves = std::mem::take(&mut has_moves);
-                if error.may_have_happened || is_transient(&error) && !had_moves {
+                if error.may_have_happened || is_transient_or_offline(&error) && !had_moves {
                     return Err(error);
                 } else if !attempt.compacted.is_empty() {
                     attempt.compacted.clear();
@@ -176,7 +176,7 @@ impl FileHandle {
         let spills: Vec<_> = buffers.iter().filter_map(|it| it.spilling()).collect();
         for spilling in spills {
             match spilling.wait().await {
-                Err(error) if is_transient(&error) => return Err(error),
+                Err(error) if is_transient_or_offline(&error) => return Err(error),
                 // After any other error the bytes are still in memory, and the commit sends them.
                 _ => {}
             }
@@ -199,7 +199,7 @@ impl FileHandle {
             (Err(error), _) => Err(error),
         };
         match found {
-            Err(error) if !is_transient(&error) => {
+            Err(error) if !is_transient_or_offline(&error) => {
                 tracing::debug!(%error, "cannot compact a file");
                 Ok(0..0)
             }

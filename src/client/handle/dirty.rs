@@ -1,7 +1,7 @@
 //! Decides when the written bytes of handles are spilled. A buffer that is full is spilled while
 //! its writer fills the next. A writer that finds no memory spills other buffers, and waits.
 
-use crate::api::error::is_transient;
+use crate::api::error::is_transient_or_offline;
 use crate::handle::buffer::{Buffer, Pushed, Spilling};
 use crate::handle::pieces::Piece;
 use crate::handle::place::Place;
@@ -166,7 +166,9 @@ impl DirtyBuffers {
                 continue;
             };
             match spilling.wait().await {
-                Err(error) if is_transient(&error) && started.elapsed() >= timeout => return error,
+                Err(error) if is_transient_or_offline(&error) && started.elapsed() >= timeout => {
+                    return error;
+                }
                 Err(error) => {
                     failed.push(buffer);
                     last_error = Some(error);

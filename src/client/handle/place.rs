@@ -1,6 +1,6 @@
 //! Where a handle's file is, and the upload to which its written bytes are spilled.
 
-use crate::api::error::is_transient;
+use crate::api::error::is_transient_or_offline;
 use crate::client::Client;
 use crate::download::cache::{ChunkCache, Purpose};
 use crate::download::fetch::Fetcher;
@@ -180,5 +180,5 @@ impl Spilled {
 
 /// Returns whether an upload has failed because of its name or its directory.
 fn may_work_elsewhere(error: &Error) -> bool {
-    !is_transient(error) && error.code != Code::NoSpace
+    !is_transient_or_offline(error) && error.code != Code::NoSpace
 }

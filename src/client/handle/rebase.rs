@@ -1,6 +1,6 @@
 //! Moves a handle to a newer version of its file, together with its changes.
 
-use crate::api::error::is_transient;
+use crate::api::error::is_transient_or_offline;
 use crate::handle::content::Content;
 use crate::handle::file::FileHandle;
 use crate::handle::options::HandleOptions;
@@ -233,7 +233,7 @@ impl FileHandle {
     /// Takes a comparison that can never succeed for a conflict.
     fn verdict(&self, compared: Result<bool>) -> Result<bool> {
         compared.or_else(|error| {
-            if is_transient(&error) || error.is(Reason::StalePath) {
+            if is_transient_or_offline(&error) || error.is(Reason::StalePath) {
                 return Err(error.at(&self.path));
             }
             tracing::warn!(%error, path = %self.path, "cannot compare two versions");

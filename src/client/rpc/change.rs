@@ -65,12 +65,12 @@ impl ChangeRequest {
     }
 
     /// Returns the path of one of the operations.
-    pub(super) fn path_of<'a>(&'a self, op: &'a Op) -> Option<&'a DfsPath> {
+    pub(crate) fn path_of<'a>(&'a self, op: &'a Op) -> Option<&'a DfsPath> {
         op.path().or(self.path.as_ref())
     }
 
     /// Returns the operations at these ascending indices as a change with an automatic id.
-    pub(super) fn select(&self, indices: &[usize]) -> ChangeRequest {
+    pub(crate) fn select(&self, indices: &[usize]) -> ChangeRequest {
         let mut part = ChangeRequest {
             ack: self.ack,
             allows_lower_tolerance: self.allows_lower_tolerance,

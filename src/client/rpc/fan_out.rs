@@ -113,7 +113,9 @@ impl<'a> FanOut<'a> {
     /// Returns the combined results. Operations of a failed shard get the id of the last request.
     fn finish(self) -> Result<ChangeResponse> {
         let some_known = self.results.iter().any(Option::is_some);
-        let failures = self.failures.iter().flatten();
+        // The sender of references repeats just the operations that lacked chunks.
+        let ends_all = |error: &&Error| !some_known || error.code != Code::NotStored;
+        let failures = self.failures.iter().flatten().filter(ends_all);
         let failure = failures.min_by_key(|error| !error.may_have_happened);
         if let Some(error) = failure
             && (!some_known || self.change.ids == OpIds::Automatic)

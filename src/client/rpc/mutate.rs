@@ -12,10 +12,7 @@ use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;
 use crate::state::sessions::SlotLease;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{
-    Extensions, Extent, GroupId, OpSeq, QuotaExcess, QuotaHolder, SessionId, SessionSlot,
-    ShardTime, Uid,
-};
+use dfs_core::types::{Extensions, Extent, GroupId, QuotaExcess, QuotaHolder, ShardTime, Uid};
 use dfs_proto::call::client as call;
 use dfs_proto::delegation::HolderId;
 use dfs_proto::{
@@ -410,15 +407,10 @@ fn to_wire(request: Request<'_>, tokens: &[LockToken], holder: Option<HolderId>)
 
 /// Returns a redirect for each operation, for a shard that was removed and executed nothing.
 fn redirect_all(change: &ChangeRequest) -> ChangeResponse {
-    let unsent = OpId {
-        session: SessionId([0; 16]),
-        slot: SessionSlot(0),
-        seq: OpSeq(0),
-    };
     let count = change.ops.len();
     ChangeResponse {
         results: change.word(vec![Err(Reason::WrongShard.into()); count]),
-        ids: vec![unsent; count],
+        ids: vec![OpId::UNSENT; count],
         tickets: Vec::new(),
     }
 }

@@ -25,6 +25,13 @@ pub(crate) const START_STEP: &str = "#begun";
 pub(crate) const MOVED_STEP: &str = "#moved";
 
 impl OpId {
+    /// Stands for the id of an operation that no shard has executed.
+    pub(crate) const UNSENT: OpId = OpId {
+        session: SessionId([0; 16]),
+        slot: SessionSlot(0),
+        seq: OpSeq(0),
+    };
+
     /// Derives the id of one step from a caller-supplied id. The empty step is a command's only
     /// change, or the end marker of a multi-request command.
     pub(crate) fn given(id: &str, step: &str) -> OpId {

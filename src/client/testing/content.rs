@@ -9,7 +9,8 @@ use dfs_core::types::{
     ChunkHash, ChunkRange, DfsPath, Extent, FileVersion, Mac, NodeId, Pages, PinId, ShardTime,
 };
 use dfs_proto::{
-    Body, Edit, ExtentPage, LocatedExtent, Op, Proof, ReadTicket, Resolved, Signed, VersionRef,
+    Body, ChunkQuery, ChunkResponse, ChunkState, ChunkStates, Edit, ExtentPage, LocatedExtent, Op,
+    Proof, ReadTicket, Resolved, Signed, VersionRef,
 };
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
@@ -121,6 +122,28 @@ impl State {
     pub(super) fn confirm(&self, proof: &Proof) -> Option<Proof> {
         let passes = self.verify(proof).is_ok() && self.is_stored(&proof.right.chunk.hash);
         passes.then(|| self.sign(proof.right))
+    }
+
+    /// Tells the state of chunks from what all nodes store, whether they run or not.
+    pub(super) fn query_chunks(&self, query: ChunkQuery) -> Result<ChunkResponse> {
+        match query {
+            ChunkQuery::States(proofs) => {
+                let mut found = ChunkStates::default();
+                for proof in &proofs {
+                    self.verify(proof)?;
+                    found
+                        .states
+                        .push(if self.is_stored(&proof.right.chunk.hash) {
+                            ChunkState::Stored
+                        } else {
+                            ChunkState::Lost
+                        });
+                }
+                Ok(ChunkResponse::States(found))
+            }
+            ChunkQuery::Damage => Ok(ChunkResponse::Damage(false)),
+            ChunkQuery::Losses(..) | ChunkQuery::RepairTicket => Err(Reason::UnknownRequest.into()),
+        }
     }
 
     /// Checks that each chunk of a change has a proof and is stored.

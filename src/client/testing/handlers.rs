@@ -116,6 +116,7 @@ impl State {
                 self.counts.acks.push(ack);
                 ClientResponse::Proofs(proofs.iter().map(|proof| self.confirm(proof)).collect())
             }
+            ClientRequest::Chunks(query) => ClientResponse::Chunks(self.query_chunks(query)?),
             ClientRequest::Replicas { .. } => ClientResponse::Replicas(self.addresses()),
             ClientRequest::Gc { .. } => self.purge(header.shard.unwrap_or(GroupId::FIRST))?,
             ClientRequest::Admin(AdminRequest::SplitShard(at)) => self.split(at)?,
@@ -305,6 +306,7 @@ impl State {
             | ClientRequest::RenewTicket(_)
             | ClientRequest::FindDir { .. }
             | ClientRequest::Confirm { .. }
+            | ClientRequest::Chunks(_)
             | ClientRequest::Accounts
             | ClientRequest::OpStatus { .. }
             | ClientRequest::Admin(_) => return Ok(()),

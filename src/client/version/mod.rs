@@ -7,13 +7,16 @@
 //! - `extents`: those that have been fetched
 //! - `ticket`: the requests that need the read ticket, and its renewal
 //! - `pin`: keeps the pages of a dropped version for as long as it is open
+//! - `state`: whether its chunks are stored, offline or lost
 //! - `history`: the versioning of a tree; erases and locks single versions
 
 mod extents;
 pub(crate) mod history;
 mod open;
 mod pin;
+mod state;
 mod ticket;
 
 pub(crate) use extents::PlacedExtent;
 pub(crate) use open::{OpenVersion, place_extents};
+pub(crate) use state::UnreadableChunks;

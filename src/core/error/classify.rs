@@ -75,7 +75,7 @@ impl Reason {
             R::Watch(why) => why.code(),
             R::Access(_) => Code::Denied,
             R::Versioning(why) => why.code(),
-            R::HashMismatch => Code::Corrupt,
+            R::HashMismatch | R::ChunkLost => Code::Corrupt,
             R::BadProof
             | R::TicketExpired
             | R::OnlyAdminGivesAway
@@ -103,7 +103,7 @@ impl Reason {
             | R::NodeLost
             | R::NodeRemoved => Code::Denied,
             R::SessionExpired | R::ShardUnreachable { .. } | R::OtherProtocol => Code::Unavailable,
-            R::NoQuorum { .. } | R::OwnersDown => Code::Unavailable,
+            R::NoQuorum { .. } | R::ChunkOffline => Code::Unavailable,
             R::WrongShard => Code::Redirect,
             R::NameLocked
             | R::ShardFrozen

@@ -191,7 +191,7 @@ pub enum Reason {
         group: GroupId,
     },
     /// Every node that may have a chunk is down.
-    OwnersDown,
+    ChunkOffline,
     /// The cluster was recovered from a lost quorum without this node.
     NodeLost,
 
@@ -346,6 +346,10 @@ pub enum Reason {
     // --- policies, scopes and ceilings ---
     Access(AccessReason),
     Acl(AclReason),
+
+    // --- chunks ---
+    /// All nodes have responded, and they have too little of a chunk to read it.
+    ChunkLost,
 }
 
 /// How a request is malformed.

@@ -91,6 +91,11 @@ impl Error {
         self.reason == Some(reason)
     }
 
+    /// Returns whether a chunk of the file is lost or offline. Other files may still be readable.
+    pub fn is_unreadable_chunk(&self) -> bool {
+        self.is(Reason::ChunkLost) || self.is(Reason::ChunkOffline)
+    }
+
     /// Returns whether a quota has rejected the change.
     pub fn exceeds_quota(&self) -> bool {
         matches!(self.reason, Some(Reason::QuotaExceeded(_)))

@@ -26,6 +26,15 @@ impl Error {
         }
     }
 
+    /// Returns the error for a chunk that only the nodes that are `down` may have.
+    pub fn chunk_offline(down: &[NodeId]) -> Error {
+        let nodes = nodes_are_down(down);
+        Error {
+            message: format!("a part of the file is not available: {nodes}"),
+            ..Reason::ChunkOffline.into()
+        }
+    }
+
     /// Returns the group that has no quorum, if that is the cause.
     pub fn group_without_quorum(&self) -> Option<GroupId> {
         match self.reason? {
@@ -294,7 +303,8 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         }
         R::TooManyPins => "too many versions are being read in this shard",
         R::NoQuorum { group } => return format!("no quorum in group {group}"),
-        R::OwnersDown => "the nodes that store a part of the file are down",
+        R::ChunkLost => "no node has an intact copy of its content",
+        R::ChunkOffline => "the nodes that store a part of the file are down",
         R::OtherCluster => "the node belongs to another cluster",
         R::OtherProtocol => "the node uses another version of the protocol",
         R::RateLimited => "your rate limit on this node is exceeded",
@@ -445,7 +455,11 @@ fn hint(reason: Reason) -> Option<String> {
              is left, and if they are lost for good, see `dfs recover --help`"
         }
         R::RateLimited => "try again, or ask an administrator for a higher limit",
-        R::OwnersDown => "start or reconnect one of them",
+        R::ChunkLost => {
+            "put it again, or run `dfs repair --from REPO` with a backup; `dfs fsck` lists all \
+             corrupt files"
+        }
+        R::ChunkOffline => "start or reconnect one of them",
         R::NotShardRoot => "`dfs shard ls` shows where shards begin",
         R::NodeLost => {
             "its data is left in place; to use the machine again, join with an empty directory and \

@@ -8,7 +8,7 @@ use crate::replica::group::Group;
 use crate::storage::Storage;
 use crate::user_limits::{PARITY_BYTES_MAX, WritePermits};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{Epoch, FragmentId, GroupId, NodeId};
+use dfs_core::types::{ChunkId, Epoch, FragmentId, GroupId, NodeId};
 use dfs_env::Env;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +33,8 @@ pub(crate) struct Chunks {
     pub(super) parity_memory: Semaphore,
     /// Missing and corrupt copies that were noticed; `Repair` drains it.
     pub(super) repair_queue: RepairQueue,
+    /// Bridges the time until a scan reports a loss.
+    pub(super) recent_loss: Mutex<Option<RecentLoss>>,
     /// The nodes that are being probed, each with the time since which it has not responded.
     pub(super) probed: Mutex<BTreeMap<NodeId, Option<Duration>>>,
     /// The nodes that erasure-coded writes do not rely on, each until some time.
@@ -54,6 +56,15 @@ pub(crate) struct Chunks {
     pub(super) fenced: Mutex<BTreeMap<GroupId, (Epoch, u64)>>,
 }
 
+/// The lost chunk that a node has seen last.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct RecentLoss {
+    pub chunk: ChunkId,
+    pub len: u32,
+    /// Monotonic time at which it is forgotten, because its files may be gone.
+    pub until: Duration,
+}
+
 impl Chunks {
     pub(crate) fn new(
         local: Arc<Local>,
@@ -69,6 +80,7 @@ impl Chunks {
             admin_permits: WritePermits::default(),
             parity_memory: Semaphore::new(PARITY_BYTES_MAX),
             repair_queue: RepairQueue::default(),
+            recent_loss: Mutex::default(),
             probed: Mutex::default(),
             failing_until: Mutex::default(),
             slow_until: Mutex::default(),

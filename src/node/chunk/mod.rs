@@ -10,6 +10,7 @@
 //! - `erasure`: the Reed-Solomon codec.
 //! - `confirm`: checks which nodes store a chunk; `add_copies`: adds those that a commit lacks.
 //! - `survey`: asks nodes which fragments they store, for repair and `fsck`.
+//! - `state`: whether a chunk is stored, offline or lost.
 //! - `pins`: keeps chunks that are in use from being deleted.
 //! - `repair_queue`: the missing and corrupt copies that `Repair` must restore.
 
@@ -30,6 +31,7 @@ mod read;
 pub(crate) mod repair_queue;
 mod search;
 mod slices;
+mod state;
 pub(crate) mod survey;
 mod unresponsive;
 pub(crate) mod write;

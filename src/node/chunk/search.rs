@@ -7,7 +7,7 @@ use crate::chunk::component::Chunks;
 use crate::chunk::forward::with_timeout;
 use crate::chunk::quorum::Holder;
 use crate::cluster::view::ClusterState;
-use dfs_core::error::{Code, Error, Reason, Result, nodes_are_down};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkId, FragmentId, NodeId};
 use dfs_proto::{ChunkCheck, call};
 use dfs_ring::nodes_of;
@@ -253,11 +253,7 @@ impl FragmentSearch {
         if !failed.iter().all(is_down) {
             return Error::unavailable(format!("{too_few} can be read: {}", cause.message));
         }
-        let nodes = nodes_are_down(&Vec::from_iter(failed));
-        Error {
-            message: format!("a part of the file is not available: {nodes}"),
-            ..Reason::OwnersDown.into()
-        }
+        Error::chunk_offline(&Vec::from_iter(failed))
     }
 }
 

@@ -4,6 +4,7 @@
 //! - `backfill`: finds the fragments that belong here; `scan` and `progress` hold its results.
 //! - `restore`: fetches the missing ones, in the order of `backlog`.
 //! - `queue`: repairs single fragments between scans; `excess`: deletes those that belong elsewhere.
+//! - `damage`: whether the cluster has unreadable chunks, and which.
 //! - `disks`: checks, replaces and drains the chunk disks.
 //! - `gc`: deletes unreferenced chunks; `all_shards` finds them, and `stall` notices if that fails.
 //! - `references`: the shard leader's side of backfill and garbage collection; `shared_pages` keeps
@@ -16,6 +17,7 @@ mod all_shards;
 pub(crate) mod backfill;
 mod backlog;
 pub(crate) mod component;
+mod damage;
 pub(crate) mod disks;
 mod excess;
 pub(crate) mod gc;

@@ -251,6 +251,10 @@ impl Node {
                 let response = Box::pin(self.meta.query_multipart(caller, query)).await;
                 response.map(ClientResponse::Multipart)
             }
+            ClientRequest::Chunks(query) => {
+                let response = Box::pin(self.handle_chunk_query(caller, query)).await;
+                response.map(ClientResponse::Chunks)
+            }
             ClientRequest::Space(call) => {
                 let done = Box::pin(self.handle_space_request(caller, call)).await;
                 done.map(ClientResponse::Space)

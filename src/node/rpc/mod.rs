@@ -11,6 +11,7 @@
 //! - `doctor`: the measurements for `dfs doctor`.
 //! - `labels`: adds the names of nodes to the messages for operators.
 //! - `locate`: the holders of a file's chunks.
+//! - `chunks`: the queries about the state of chunks.
 //! - `space`: those about space and unfinished uploads.
 //! - `peer`: the requests of other nodes.
 
@@ -19,6 +20,7 @@ mod admin;
 mod audit;
 mod bulk;
 mod cancel;
+mod chunks;
 pub(crate) mod client;
 mod control;
 pub(crate) mod doctor;

@@ -231,6 +231,13 @@ impl Node {
                 let files = self.status.lost_files_in_shard(group, chunks);
                 files.await.map(PeerResponse::LostFiles)
             }
+            PeerRequest::Damage => Ok(PeerResponse::Damage(
+                Box::pin(self.repair.local_damage()).await,
+            )),
+            PeerRequest::Losses(group, query) => {
+                let response = Box::pin(self.answer_loss_query(group, query)).await?;
+                Ok(PeerResponse::Losses(Box::new(response)))
+            }
             PeerRequest::FsckDetached { group, from } => {
                 let (found, next) = Box::pin(self.status.fsck_detached_shard(group, from)).await?;
                 Ok(PeerResponse::FsckDetached(found, next))

@@ -344,6 +344,9 @@ impl Status {
                 continue;
             }
             if let Some(search) = searches.iter().find(|it| it.chunk == survey.chunk) {
+                if search.unresponsive.is_empty() {
+                    self.chunks.record_loss(search.chunk, search.len as u32);
+                }
                 problems.push(Shortfall::unreadable(search));
                 continue;
             }

@@ -5,10 +5,13 @@
 use crate::cluster::view::locations::all_locations_known;
 use crate::status::chunk_files::files_of;
 use crate::status::component::Status;
+use dfs_core::codec;
 use dfs_core::error::Result;
+use dfs_core::limits::PAGE_BYTES_MAX;
 use dfs_core::types::{ChunkId, GroupId};
 use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{LOST_CHUNKS_MAX, LostFile, LostFiles, call};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,12 +111,39 @@ impl Status {
         group: GroupId,
         chunks: Vec<ChunkId>,
     ) -> Result<Vec<LostFile>> {
+        let mut first = LostFiles::default();
+        first.extend(self.files_in_shard(group, chunks).await?);
+        Ok(first.files)
+    }
+
+    /// Like [`Self::lost_files_in_shard`], with as many as fit in a page. Also returns whether those
+    /// are all.
+    pub(crate) async fn page_of_lost_files(
+        &self,
+        group: GroupId,
+        chunks: Vec<ChunkId>,
+    ) -> Result<(Vec<LostFile>, bool)> {
+        let all = self.files_in_shard(group, chunks).await?;
+        let count = all.len();
+        let mut bytes = 0;
+        let page = Vec::from_iter(all.into_iter().take_while(|file| {
+            bytes += codec::encoded_len(file);
+            bytes <= PAGE_BYTES_MAX
+        }));
+        let is_complete = page.len() == count;
+        Ok((page, is_complete))
+    }
+
+    async fn files_in_shard(
+        &self,
+        group: GroupId,
+        chunks: Vec<ChunkId>,
+    ) -> Result<BTreeSet<LostFile>> {
         let shard = self.replicas.shard(group)?;
         shard.raft.background_read_barrier().await?;
         let machine = shard.machine.clone();
         let search = move || files_of(&machine.view()?, &chunks);
-        let mut first = LostFiles::default();
-        first.extend(self.env.run_blocking(search).await?.into_values().flatten());
-        Ok(first.files)
+        let by_chunk = self.env.run_blocking(search).await?;
+        Ok(by_chunk.into_values().flatten().collect())
     }
 }

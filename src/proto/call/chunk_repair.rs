@@ -3,6 +3,7 @@
 use crate::admin::status::LostFile;
 use crate::call::table::{PeerCall, calls};
 use crate::peer::{PeerRequest, PeerResponse};
+use crate::read::chunks::{ChunkResponse, LossQuery, NodeDamage};
 use dfs_core::types::{ChunkId, FragmentId, GroupId};
 
 calls! {
@@ -20,6 +21,13 @@ calls! {
     /// Names the first file versions of a shard that contain these chunks.
     NameLostFiles { group: GroupId, chunks: Vec<ChunkId> } as FilesOfChunks { group, chunks }
         -> Vec<LostFile> { LostFiles(files) => files }
+
+    /// Returns what the receiver knows about unreadable chunks.
+    Damage -> NodeDamage { Damage(damage) => damage }
+
+    /// Asks the leader of a shard about the unreadable chunks that it references.
+    Losses { group: GroupId, query: LossQuery } as Losses(group, query)
+        -> ChunkResponse { Losses(response) => *response }
 }
 
 #[cfg(test)]

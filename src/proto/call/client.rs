@@ -14,6 +14,7 @@ use crate::client::{ClientRequest, ClientResponse};
 use crate::delegation::{DelegationRequest, DelegationResponse};
 use crate::read::access::{AccessFor, AccessReport};
 use crate::read::bucket::BucketInfo;
+use crate::read::chunks::{ChunkQuery, ChunkResponse, ChunkStates, LossPage, LossQuery};
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, NodeAddress,
@@ -167,4 +168,18 @@ calls! {
     Quotas(path: DfsPath) -> Vec<QuotaInfo> { Quotas(quotas) => quotas }
     QuotasBelow { path: DfsPath, from: Option<Bytes> } -> QuotaPage { QuotaPage(page) => page }
     UserQuotas(user: Option<String>) -> Vec<QuotaInfo> { Quotas(quotas) => quotas }
+}
+
+calls! {
+    impl ClientCall;
+    ChunkQuery in ClientRequest: inner => ClientRequest::Chunks(inner);
+    ChunkResponse in ClientResponse: ClientResponse::Chunks(inner) => inner;
+
+    States(proofs: Vec<Proof>) -> ChunkStates { States(states) => states }
+    Damage -> bool { Damage(is_known) => is_known }
+    LostChunks { shard: GroupId, from: types::ChunkHash } as Losses(shard, LossQuery::Chunks(from))
+        -> LossPage { Losses(page) => page }
+    LostFiles { shard: GroupId, chunks: Vec<ChunkId> } as Losses(shard, LossQuery::Files(chunks))
+        -> (Vec<status::LostFile>, bool) { Files(files, is_complete) => (files, is_complete) }
+    RepairTicket -> WriteTicket { RepairTicket(ticket) => ticket }
 }

@@ -19,6 +19,7 @@ use crate::change::multipart::MultipartQuery;
 use crate::change::op::Op;
 use crate::client::kind::CallKind;
 use crate::delegation::DelegationRequest;
+use crate::read::chunks::ChunkQuery;
 use crate::read::lock_query::LockQuery;
 use crate::recovery::RecoveryRequest;
 use dfs_core::config::cluster::Setting;
@@ -27,6 +28,9 @@ use std::borrow::Cow;
 
 /// A certificate would outlive the key.
 const CERTIFICATE: KeyAccess = KeyAccess::Never("obtain a certificate or a token");
+
+/// Finding the state of this many chunks counts as one further request.
+const STATES_PER_REQUEST: u64 = 64;
 
 /// The properties of a request. Returned by [`ClientRequest::facts`].
 #[derive(Clone, Debug)]
@@ -160,12 +164,26 @@ impl ClientRequest {
             R::Metrics | R::FsckPart { .. } => admin_query(WriteAll),
             // It names the paths of all shards.
             R::ClusterStatus => admin_query(ReadAll),
+            R::Chunks(query) => of_chunks(query),
             R::Lock(query) => of_lock(query),
             R::Delegation(request) => of_delegation(request),
             R::Space(request) => of_space(request),
             R::Account(request) => of_account(request),
             R::Admin(request) => of_admin(request),
         }
+    }
+}
+
+fn of_chunks(query: &ChunkQuery) -> RequestFacts<'static> {
+    let read = pathless(CallKind::Other, KeyAccess::Read).droppable();
+    match query {
+        ChunkQuery::States(proofs) => read.costs(RequestCost::Work {
+            requests: 1 + proofs.len() as u64 / STATES_PER_REQUEST,
+            bytes: 0,
+        }),
+        ChunkQuery::Damage => read,
+        ChunkQuery::Losses(..) => admin_query(KeyAccess::WriteAll),
+        ChunkQuery::RepairTicket => admin_change(KeyAccess::WriteAll),
     }
 }
 

@@ -3,10 +3,11 @@
 
 use crate::api::error::{exactly, is_transient};
 use crate::client::Files;
-use crate::conn::retry::{Backoff, Retry};
+use crate::conn::retry::Retry;
 use crate::rpc::call::Destination;
 use crate::transfer::memory::MemoryPermit;
 use crate::transfer::progress::Progress;
+use crate::upload::pipeline::references::as_unavailable;
 use crate::upload::pipeline::reservation::Upload;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -84,9 +85,11 @@ impl Upload {
 
     /// Sends a request that refers to chunks, given the proof of the held `chunk`, if any. While the
     /// shard misses a chunk or rejects that proof, stores the chunk again and repeats the request.
+    /// `shared` are the proofs of the other chunks, whose bytes the client does not have.
     pub(super) async fn refer_to<T, F: Future<Output = Result<T>>>(
         &self,
         mut chunk: Option<&mut HeldChunk>,
+        shared: &[Proof],
         request: impl Fn(Option<Proof>) -> F,
     ) -> Result<T> {
         let rpc = &self.uploader.client.rpc;
@@ -102,8 +105,12 @@ impl Upload {
             if resends == RESENDS_MAX {
                 return Err(as_unavailable(cause));
             }
-            let paused = retry.pause(&*rpc.env().rng, cause, Backoff::Normal);
-            paused.await.map_err(as_unavailable)?;
+            let files = self.uploader.client.files();
+            let unreadable = Box::pin(files.await_copies(shared, cause, &mut retry)).await?;
+            let mut chunks = shared.iter().map(|proof| proof.right.chunk);
+            if let Some(error) = chunks.find_map(|chunk| unreadable.error_of(chunk)) {
+                return Err(error);
+            }
             if let Some(chunk) = &mut chunk
                 && Box::pin(self.store_again(chunk)).await?
             {
@@ -214,12 +221,4 @@ impl Files<'_> {
 /// Returns whether a ticket or proof has expired, or the key that signed it has.
 fn is_stale_ticket(error: &Error) -> bool {
     error.is(Reason::TicketExpired) || error.is(Reason::BadProof)
-}
-
-/// Converts a persistent `not_stored` into the user-facing `unavailable`.
-pub(super) fn as_unavailable(mut error: Error) -> Error {
-    if error.code == Code::NotStored {
-        error.code = Code::Unavailable;
-    }
-    error
 }

@@ -1,12 +1,11 @@
 //! Content that is ready to be written, and the request that commits it.
 
-use crate::client::{Client, Files};
-use crate::conn::retry::{Backoff, Retry};
-use crate::rpc::change::{ChangeRequest, ChangeResponse};
+use crate::client::Client;
+use crate::rpc::change::ChangeRequest;
 use crate::state::opid::OpId;
-use crate::upload::pipeline::chunk::{HeldChunk, as_unavailable};
+use crate::upload::pipeline::chunk::HeldChunk;
 use crate::upload::pipeline::reservation::Upload;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, Extent};
 use dfs_proto::{Data, OpOutput, Proof};
 use std::sync::Arc;
@@ -84,7 +83,8 @@ impl ChunkRefs {
             }
         };
         // Boxed to keep this future small: most writes have no upload.
-        let sent = Box::pin(upload.run(upload.refer_to(self.held.as_deref_mut(), send))).await?;
+        let referring = upload.refer_to(self.held.as_deref_mut(), &change.proofs, send);
+        let sent = Box::pin(upload.run(referring)).await?;
         if let Some(chunk) = &self.held {
             summary.sent_bytes += chunk.sent_bytes();
             summary.reused_bytes += chunk.reused_bytes();
@@ -97,23 +97,6 @@ impl ChunkRefs {
         drop(self.held);
         if let Some(upload) = self.upload {
             upload.abort().await;
-        }
-    }
-}
-
-impl Files<'_> {
-    /// Sends a change that may refer to the chunks of other files. Retries on `not_stored`: a chunk
-    /// may briefly have too few copies while an owner is unresponsive or the ring changes.
-    pub(crate) async fn send_references(self, change: &ChangeRequest) -> Result<ChangeResponse> {
-        let mut retry = Retry::within(self.rpc.timeout());
-        loop {
-            match self.rpc.send(change).await {
-                Err(cause) if cause.code == Code::NotStored => {
-                    let paused = retry.pause(&*self.client.env().rng, cause, Backoff::Normal);
-                    paused.await.map_err(as_unavailable)?;
-                }
-                sent => return sent,
-            }
         }
     }
 }

@@ -5,6 +5,7 @@
 //! - `store`: all parts of a source, in parallel
 //! - `chunk`: deduplicates one chunk; `send`: transmits it; `stage`: adds it to the upload
 //! - `content`: the result, and its commit
+//! - `references`: sends changes that name the chunks of other files
 //! - `compose`: content that consists of the extents of other files
 //! - `reupload`: stores bytes of another file as a new chunk
 //! - `policies`: the settings of target directories, for writes that reserve no upload
@@ -14,6 +15,7 @@ mod chunk;
 pub(crate) mod compose;
 pub(crate) mod content;
 pub(crate) mod policies;
+mod references;
 pub(crate) mod reservation;
 mod reupload;
 mod send;

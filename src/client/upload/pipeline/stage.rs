@@ -37,7 +37,7 @@ impl Upload {
             self.stager
                 .call(env, self.shard(), size_of::<Proof>(), call, send)
         };
-        self.refer_to(Some(&mut *chunk), stage).await?;
+        self.refer_to(Some(&mut *chunk), &[], stage).await?;
         self.count_staged(offset, &[Extent::Chunk(chunk.range)]);
         Ok(())
     }
@@ -51,7 +51,7 @@ impl Upload {
         let offset = self.staged().size;
         let send =
             |_| self.send_stage_ops(vec![self.stage_op(offset, extents.clone())], proofs.clone());
-        self.refer_to(None, send).await?;
+        self.refer_to(None, &proofs, send).await?;
         self.count_staged(offset, &extents);
         Ok(())
     }
@@ -67,8 +67,10 @@ impl Upload {
             ops.push(self.stage_op(run[0].0, extents.collect()));
         }
         let proofs = Vec::from_iter(ranges.iter().map(|(.., proof)| *proof));
-        self.refer_to(None, |_| self.send_stage_ops(ops.clone(), proofs.clone()))
-            .await?;
+        self.refer_to(None, &proofs, |_| {
+            self.send_stage_ops(ops.clone(), proofs.clone())
+        })
+        .await?;
         for (offset, extent, _) in ranges {
             self.count_staged(*offset, std::slice::from_ref(extent));
         }

@@ -10,8 +10,9 @@ use dfs_proto::AdminStep;
 use dfs_proto::ca::CaRequest;
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
-    AccountRequest, AdminRequest, ClientRequest, LeaseOp, LockQuery, MultipartStep, NewKey,
-    ObjectStep, Op, RecoveryRequest, RequestPaths, ScanMode, SnapshotStep, TokenRole, key_id,
+    AccountRequest, AdminRequest, ChunkQuery, ClientRequest, LeaseOp, LockQuery, MultipartStep,
+    NewKey, ObjectStep, Op, RecoveryRequest, RequestPaths, ScanMode, SnapshotStep, TokenRole,
+    key_id,
 };
 use serde_json::json;
 
@@ -83,6 +84,9 @@ fn action(request: &ClientRequest) -> Action {
         R::Xattrs { .. } | R::Tags { .. } => named("xattr get"),
         R::Policy { .. } => named("policy get"),
         R::Versions { .. } | R::StatVersion { .. } => named("versions"),
+        R::Chunks(ChunkQuery::States(_) | ChunkQuery::Damage) => named("chunk read"),
+        R::Chunks(ChunkQuery::Losses(..)) => named("repair"),
+        R::Chunks(ChunkQuery::RepairTicket) => Action::act("repair", json!({"from_backup": true})),
         R::Lifecycle { .. } => named("lifecycle run"),
         R::Deleted { .. } => named("undelete list"),
         R::Bucket { action, .. } => named(action.map_or("bucket read", |it| it.name())),

@@ -148,7 +148,7 @@ fn a_chunk_is_lost_only_if_all_nodes_respond() {
         add_offline_node(&chunk.process).await;
         assert_eq!(chunk.rebuild(0).await, Err(Absence::Unavailable));
         let error = chunk.read(0, GROUP).await.err().unwrap();
-        assert!(error.is(Reason::OwnersDown), "{error}");
+        assert!(error.is(Reason::ChunkOffline), "{error}");
         assert_eq!(chunk.is_right(3).await, Some(true));
         chunk.process.stop();
     });

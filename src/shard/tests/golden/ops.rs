@@ -413,7 +413,7 @@ fn reasons_of_requests() -> Vec<Reason> {
         Reason::OtherCluster,
         Reason::OtherProtocol,
         Reason::NoQuorum { group: GroupId(7) },
-        Reason::OwnersDown,
+        Reason::ChunkOffline,
         Reason::NodeLost,
     ]
 }
