@@ -133,6 +133,7 @@ impl Placement {
         let members = self.status.member_infos().await?;
         let found = members.into_iter().find(|member| member.node == node);
         let state = found.ok_or_else(|| no_node(node))?.state;
+        let mut unavailable = 0;
         match state.as_str() {
             // This may be a retry after a lost response.
             "removed" => return Ok(Attempt::Done(format!("node {node} is already removed"))),
@@ -153,6 +154,9 @@ impl Placement {
                     groups.map(move |group| (*group, *voter))
                 });
                 ensure_quorum_kept(locations.iter(), node, &alive, &waiting.collect())?;
+                let view = self.cluster.view();
+                let running = heartbeats.iter().filter(|(id, ..)| !view.is_silent(*id));
+                unavailable = running.map(|(.., it)| it.unavailable_chunks).sum();
             }
             state => {
                 let why = format!("node {node} is {state}: it still has replicas or chunks");
@@ -168,7 +172,7 @@ impl Placement {
             }
         }
         let warning = tolerance_warning(&self.cluster.view(), node);
-        let loss = describe_loss(&self.cluster.view(), node);
+        let loss = describe_loss(&self.cluster.view(), node, unavailable);
         if dry_run {
             let loss = loss.map(|text| format!("; {text}")).unwrap_or_default();
             let plan = format!("every group keeps its quorum{loss}{warning}");
@@ -248,8 +252,9 @@ pub(crate) fn weight_changed_message(node: NodeId, weight: u32) -> String {
     format!("node {node} now has weight {weight}; chunks are rebalanced automatically")
 }
 
-/// Describes what repair cannot restore after a node is removed, if anything.
-fn describe_loss(view: &ClusterState, node: NodeId) -> Option<String> {
+/// Describes what repair cannot restore after a node is removed, if anything. `unavailable` counts the
+/// copies of chunks that, by the scans of the running nodes, only offline nodes may have.
+fn describe_loss(view: &ClusterState, node: NodeId, unavailable: u64) -> Option<String> {
     let storing = view
         .members()
         .filter(|info| info.state == NodeState::Member && info.weight > 0);
@@ -259,7 +264,6 @@ fn describe_loss(view: &ClusterState, node: NodeId) -> Option<String> {
         let text = "its 1x chunks have no other replica, and `dfs status` will name their files";
         return Some(text.into());
     }
-    let widest = view.widest_redundancy()?;
     let is_running = |id: &&NodeId| **id != node && !view.is_down(**id);
     let running = view
         .rings
@@ -277,8 +281,36 @@ fn describe_loss(view: &ClusterState, node: NodeId) -> Option<String> {
             code.needed()
         ));
     }
+    if has_chunks && let Some(text) = describe_unreadable(view, node, unavailable) {
+        return Some(text);
+    }
+    let widest = view.widest_redundancy()?;
     let width = widest.width();
     (left < width).then(|| format!("{widest} stays degraded until {width} nodes store chunks"))
+}
+
+/// Describes the chunks that are unreadable without a node and the others that are down, if there are
+/// or may be any.
+fn describe_unreadable(view: &ClusterState, node: NodeId, unavailable: u64) -> Option<String> {
+    // A removed node stays in the older epochs until its chunks are restored.
+    let in_rings = view.rings.iter().flat_map(|ring| ring.nodes().to_vec());
+    let down = BTreeSet::from_iter(in_rings.filter(|id| *id != node && view.is_silent(*id)));
+    let mut in_use = view.redundancies().into_iter();
+    let certainty = if unavailable > 0 && view.is_silent(node) {
+        "some chunks cannot be read now, and are lost".to_owned()
+    } else {
+        let weak = in_use.find(|it| it.tolerance() <= down.len())?;
+        format!("more nodes are down than {weak} tolerates, so some chunks may be lost")
+    };
+    let unless = if view.members().any(|info| down.contains(&info.node)) {
+        " unless an offline node returns"
+    } else {
+        ""
+    };
+    Some(format!(
+        "{certainty}{unless}; `dfs status` will name their files, and `dfs repair --from REPO` puts \
+         them back from a backup"
+    ))
 }
 
 /// Returns an addition to the message for an operator if the cluster tolerates two failures only
