@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `create/`, `restore/` | [`create_backup`] from a snapshot; [`RestoreSource`] |
+//! | `repair` | [`repair_chunks`]: puts the lost chunks of a cluster back |
 //! | `accounts` | reads and restores users, groups and settings |
 //! | [`repository`] | locks, the index, reading and writing blobs, verifying and pruning |
 //! | `storage` | files in a local directory or in S3 |
@@ -14,11 +15,13 @@
 mod accounts;
 mod create;
 pub mod format;
+mod repair;
 pub mod repository;
 mod restore;
 mod storage;
 
 pub use accounts::{planned_account_changes, restore_accounts, restore_user_quotas};
 pub use create::{CreateOptions, CreateReport, create_backup};
+pub use repair::{RepairOptions, RepairReport, repair_chunks};
 pub use restore::RestoreSource;
 pub use storage::S3Bucket;

@@ -2,6 +2,7 @@
 //! None of these has an operation id; each is safe to repeat if its response is lost.
 
 mod accounts;
+mod losses;
 mod renewal;
 pub(crate) mod rewrite;
 mod settings;
@@ -14,18 +15,21 @@ use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
-    AdminRequest, ClientRequest, ClientResponse, ControlRequest, FsckCursor, FsckPart,
+    AdminRequest, ChunkQuery, ClientRequest, ClientResponse, ControlRequest, FsckCursor, FsckPart,
+    LossQuery,
 };
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub use dfs_proto::call::admin::*;
+pub use losses::{ChunkRepairer, LossScan};
 // The arguments and results of those calls.
 pub use dfs_proto::ca::{CaRequest, CaStatus};
 pub use dfs_proto::{
-    ChunkLocation, ClusterStatus, FsckReport, GroupInfo, ImportedKey, MemberInfo, NewUser,
-    NodeChange, NodeSelection, RecoveryRequest, TokenRole, UserChange, UserInfo,
+    ChunkLocation, ChunkState, ClusterStatus, FsckReport, GroupInfo, ImportedKey, LostFile,
+    MemberInfo, NewUser, NodeChange, NodeSelection, RecoveryRequest, TokenRole, UnreadableChunk,
+    UserChange, UserInfo,
 };
 
 /// Attempt timeout for long-running requests: effectively unlimited while the node is alive.
@@ -49,9 +53,9 @@ impl<'a> Admin<'a> {
     fn send(self, request: ClientRequest) -> BoxFuture<'a, Result<ClientResponse>> {
         Box::pin(async move {
             let timeout = match request {
-                ClientRequest::FsckPart { .. } | ClientRequest::Admin(AdminRequest::Recover(_)) => {
-                    LONG_REQUEST_TIMEOUT
-                }
+                ClientRequest::FsckPart { .. }
+                | ClientRequest::Chunks(ChunkQuery::Losses(_, LossQuery::Files(_)))
+                | ClientRequest::Admin(AdminRequest::Recover(_)) => LONG_REQUEST_TIMEOUT,
                 ClientRequest::Admin(AdminRequest::Control(ControlRequest::Top(query))) => {
                     self.rpc.timeout().saturating_add(query.window()?)
                 }

@@ -7,6 +7,8 @@ use crate::transfer::SyncJson;
 use dfs_core::types::{DfsPath, Kind, WallTime};
 use serde::Serialize;
 
+pub use crate::cluster::status::{LostFileJson, lost_file_json};
+
 /// What a restore would do.
 #[derive(Serialize)]
 pub struct RestoreDryRunJson<'a> {
@@ -14,6 +16,24 @@ pub struct RestoreDryRunJson<'a> {
     pub sync: SyncJson<'a>,
     /// The changes of users, groups and settings, such as "create user ann".
     pub accounts: &'a [String],
+}
+
+/// The result of `dfs repair --from`.
+#[derive(Serialize)]
+pub struct RepairedChunksJson<'a> {
+    pub dry_run: bool,
+    /// The chunks that are stored again, and their bytes.
+    pub repaired: u64,
+    pub repaired_bytes: u64,
+    /// The chunks that stay lost, and those that stay offline.
+    pub lost: u64,
+    pub offline: u64,
+    /// The shards that could not be checked.
+    pub failed_shards: u64,
+    /// The file versions that stay unreadable, current ones first.
+    pub lost_files: Vec<LostFileJson<'a>>,
+    /// Further versions may be unreadable.
+    pub truncated: bool,
 }
 
 /// One backup.

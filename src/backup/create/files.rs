@@ -85,7 +85,7 @@ impl BackupRun {
 
     async fn fetch_small(&self, file: &ChangedFile) -> Result<(BackupEntry, Vec<FetchedExtent>)> {
         let open = self.exporter.open(&file.path).await?;
-        let slices = KnownSlices::new();
+        let slices = self.known_slices(file).await;
         let mut fetched = Vec::new();
         let mut extents = open.extents();
         while let Some(extent) = extents.try_next().await? {

@@ -3,7 +3,7 @@
 //! - `session`: what a new backup writes through, and its commit.
 //! - `prune`, `prune_plan`: removes old backups and unused data.
 //! - `verify`: finds corruption, and the paths that it affects.
-//! - `references`: finds the blobs that backups use.
+//! - `references`: finds the blobs that backups use; `slices`: those that hold parts of a chunk.
 //! - `scrub`: reads entire packs, and records the corrupt blobs.
 //! - `backups`: lists, finds and removes manifests.
 //! - `writer`: collects blobs into packs.
@@ -26,6 +26,7 @@ mod reader;
 mod references;
 mod scrub;
 mod session;
+mod slices;
 #[cfg(test)]
 mod tests;
 mod tree;

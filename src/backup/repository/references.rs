@@ -6,6 +6,7 @@ use crate::format::{decode_entries, decode_extents};
 use crate::repository::backups::Backup;
 use crate::repository::index::BlobIndex;
 use crate::repository::reader::BlobReader;
+use crate::repository::slices::ChunkSlices;
 use crate::repository::writer::BlobKind;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::Kind;
@@ -22,6 +23,8 @@ pub(super) struct References {
     incomplete: HashSet<u32>,
     /// Whether a part is missing or unreadable, so that more blobs may be in use.
     pub has_lost_listing: bool,
+    /// The slices of the chunks that the scan was asked for.
+    slices: ChunkSlices,
 }
 
 impl References {
@@ -93,6 +96,17 @@ impl ReferenceScan {
                 self.references.incomplete.extend(parent);
             }
         }
+        for extent in extents {
+            if let BackupExtent::Slice {
+                blob,
+                chunk,
+                offset,
+            } = *extent
+                && index.contains(&blob.hash)
+            {
+                self.references.slices.add(chunk, offset, blob);
+            }
+        }
     }
 
     fn add_blob(&mut self, index: &BlobIndex, blob: &BlobRef, kind: BlobKind) -> Option<u32> {
@@ -139,7 +153,7 @@ impl BlobReader {
             if self.has_all_packs_of(manifest) {
                 return Ok(true);
             }
-            let references = self.scan(vec![&manifest.root]).await?;
+            let references = self.scan(vec![&manifest.root], HashSet::new()).await?;
             Ok(references.is_complete(&self.index.read(), &manifest.root))
         })
     }
@@ -149,7 +163,16 @@ impl BlobReader {
         &'a self,
         backups: &'a [Backup],
     ) -> BoxFuture<'a, Result<References>> {
-        Box::pin(self.scan(backups.iter().map(|backup| &backup.manifest.root).collect()))
+        Box::pin(self.scan(roots_of(backups), HashSet::new()))
+    }
+
+    /// Returns the parts of these chunks that the readable listings of these backups name.
+    pub(crate) fn slices<'a>(
+        &'a self,
+        backups: &'a [Backup],
+        chunks: HashSet<BlobHash>,
+    ) -> BoxFuture<'a, Result<ChunkSlices>> {
+        Box::pin(async move { Ok(self.scan(roots_of(backups), chunks).await?.slices) })
     }
 
     fn has_all_packs_of(&self, manifest: &Manifest) -> bool {
@@ -166,8 +189,13 @@ impl BlobReader {
     }
 
     /// Reads level by level, so that many parts share a request.
-    async fn scan(&self, roots: Vec<&BackupEntry>) -> Result<References> {
+    async fn scan(
+        &self,
+        roots: Vec<&BackupEntry>,
+        sliced: HashSet<BlobHash>,
+    ) -> Result<References> {
         let mut scan = ReferenceScan::default();
+        scan.references.slices = ChunkSlices::of(sliced);
         scan.references.kinds.resize(self.index.read().rows(), None);
         for root in roots {
             scan.add_entry(&self.index.read(), root, None);
@@ -188,4 +216,8 @@ impl BlobReader {
         }
         Ok(scan.finish())
     }
+}
+
+fn roots_of(backups: &[Backup]) -> Vec<&BackupEntry> {
+    backups.iter().map(|backup| &backup.manifest.root).collect()
 }

@@ -291,7 +291,12 @@ impl Writer<'_> {
             },
             Err(error) => Err(error),
         };
-        done.map_err(|error| error.at(&target.path))
+        done.map_err(|mut error| {
+            if let Some(from) = target.from.as_ref().filter(|_| error.is_unreadable_chunk()) {
+                error.path = Some(from.to_string());
+            }
+            error.at(&target.path)
+        })
     }
 
     /// Adds the hash, which a stored reply lacks, if the written version is still the current one.

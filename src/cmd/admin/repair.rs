@@ -1,5 +1,6 @@
-//! `dfs repair`: prints the backfill state of every node.
+//! `dfs repair`: prints the backfill state of every node, or puts lost chunks back.
 
+use crate::backup::repair::{self, FromFlags};
 use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::context::Context;
@@ -11,23 +12,36 @@ use dfs_proto::RepairInfo;
 
 const EXAMPLES: &str = "\
 # Follow the recovery after the loss of a node
-dfs repair --status";
+dfs repair --status
 
-/// Show how many chunks are missing, being copied or lost
+# Find corrupt chunks, and put the lost ones back from a backup
+dfs fsck
+dfs repair --from /mnt/backups";
+
+/// Show how many chunks are missing, being copied or lost, or put lost ones back
 ///
 /// Each node compares the chunks that it should hold with those that it has. Exits with status 10
 /// if a node did not respond.
+///
+/// With --from, an administrator stores every lost or offline chunk again whose bytes any backup in
+/// REPO has. That heals all files, old versions and snapshots that share it, and changes no metadata.
+/// Those that stay unreadable are listed, with exit status 10. It may be interrupted and run again.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Show the repair status (the default; repair itself runs automatically)
-    #[arg(long)]
+    #[arg(long, conflicts_with = "from")]
     status: bool,
+    #[command(flatten)]
+    backup: FromFlags,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     // The flag has no effect. It only makes scripts more readable.
-    let Args { status: _ } = args;
+    let Args { status: _, backup } = args;
+    if let Some(repo) = &backup.from {
+        return repair::run(repo, &backup, cx).await;
+    }
     let nodes = cx.connect().await?.admin().call(admin::Repair).await?;
     show(cx, nodes.responses)?;
     report_unresponsive(cx, nodes.unresponsive)

@@ -1,9 +1,11 @@
-//! `dfs backup`, with one file for each verb. `repository` has what they share.
+//! `dfs backup`, with one file for each verb. `repository` has what they share, and `repair` is
+//! the part of `dfs repair` that reads a repository.
 
 mod create;
 mod keygen;
 mod ls;
 mod prune;
+pub mod repair;
 mod repository;
 mod restore;
 mod rm;

@@ -111,7 +111,7 @@ struct CheckJson<'a> {
 /// A file version with a chunk that has no intact copy, or too few intact fragments.
 #[derive(Serialize, ToSchema)]
 #[schema(as = LostFile)]
-struct LostFileJson<'a> {
+pub struct LostFileJson<'a> {
     path: &'a str,
     version: u64,
     /// `current`, `old` or `removed`.
@@ -266,7 +266,8 @@ fn check_json((role, check): (CheckRole, &HealthCheck)) -> CheckJson<'_> {
     }
 }
 
-fn lost_file_json(file: &LostFile) -> LostFileJson<'_> {
+/// Returns the JSON form of a file version that has lost data.
+pub fn lost_file_json(file: &LostFile) -> LostFileJson<'_> {
     LostFileJson {
         path: &file.path,
         version: file.version.0,

@@ -49,7 +49,7 @@ impl Uploader {
     ///
     /// # Errors
     /// `no_space` if all owners are full.
-    pub(super) async fn put_chunk(
+    pub(crate) async fn put_chunk(
         &self,
         request: call::PutChunk,
         bytes: Bytes,

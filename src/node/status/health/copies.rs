@@ -118,8 +118,8 @@ fn check_lost(facts: &Facts<'_>, lost: u64, checks: &mut Vec<HealthCheck>) -> Ve
             "data is lost: chunks that files need {} that responds ({lost} copies)",
             describe_absence(facts)
         );
-        let hint = "`dfs fsck --quick` lists the files; put each again from a backup, restore \
-                        an older version of it, or remove it";
+        let hint = "`dfs fsck --quick` lists the files; run `dfs repair --from REPO` with a \
+                    backup, or put each again, restore an older version of it, or remove it";
         critical("data_lost", "", what, hint)
     });
     all.files
