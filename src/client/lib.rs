@@ -189,7 +189,7 @@ pub use rpc::mutate::op_status_hint;
 pub use snapshot::diff::{ApplyOptions, RollbackReport};
 pub use snapshot::diff::{ChangeKind, SnapshotChange, SnapshotDiff};
 pub use snapshot::manage::SnapshotReport;
-pub use snapshot::temporary::TemporarySnapshot;
+pub use snapshot::temporary::{SnapshotHold, TemporarySnapshot};
 pub use sync::{Direction, SyncChange, SyncOptions, SyncProgress, SyncReport};
 pub use transfer::exclude::Excludes;
 pub use transfer::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
@@ -234,7 +234,9 @@ pub use dfs_proto::{AdminStep, LifecycleInfo, LifecycleRecord, ScanPage, Setting
 pub use dfs_proto::{BucketInfo, NewPublicAcl, key_id};
 pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope, NewKey};
 pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};
-pub use dfs_proto::{DirSnapshots, ScheduleInfo, SnapshotAttrs, SnapshotInfo, SnapshotStep};
+pub use dfs_proto::{
+    CopyFailure, DirSnapshots, ScheduleInfo, SnapshotAttrs, SnapshotInfo, SnapshotStep,
+};
 pub use dfs_proto::{EVENT_PAGE_MAX, EventPage, EventQuery};
 pub use dfs_proto::{ExpiryState, NewLock, NewRetention, VersionStep};
 pub use dfs_proto::{Filter, FindPosition, FindRequest, SizeTest};

@@ -281,6 +281,14 @@ pub const SCHEDULE_EVERY_MS_MIN: u64 = 1_000;
 pub const SCHEDULE_EVERY_MS_MAX: u64 = 3_650 * 24 * 3_600_000;
 /// A temporary snapshot expires this long after its last renewal, so a killed backup frees its space.
 pub const TEMPORARY_SNAPSHOT_TTL_MS: u64 = 24 * 3_600_000;
+/// A hold ends this long after its last renewal, so a killed reader delays a schedule only briefly.
+pub const SNAPSHOT_HOLD_TTL_MS: u64 = 15 * 60_000;
+/// Holds on the snapshots of a directory, of its owner and of administrators each. It bounds the
+/// snapshots that a schedule has beyond those that it keeps.
+pub const SNAPSHOT_HOLDS_MAX: usize = 64;
+/// Directories of one shard with a recorded backup or mirror, beyond which only administrators add
+/// some. Each has a metric.
+pub const MONITORED_DIRS_MAX: usize = 1_024;
 /// Home shards that an ordinary user may create, so that one user cannot end all automatic splits.
 pub const USER_HOME_SHARDS_MAX: u64 = 16;
 

@@ -16,6 +16,11 @@ pub(crate) fn ops() -> Vec<Op> {
             temporary: true,
         },
         SnapshotStep::Renew { id: SnapshotId(2) },
+        SnapshotStep::Hold {
+            id: SnapshotId(2),
+            holder: 1,
+        },
+        SnapshotStep::Retire { id: SnapshotId(2) },
         SnapshotStep::SetSchedule {
             every_ms: 1_000,
             keep: 2,
@@ -83,8 +88,16 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
             }],
             schedules: vec![schedule],
             copies: vec![(CopyKind::Backup, WallTime(6))],
+            failures: vec![(
+                CopyKind::Backup,
+                dfs_proto::CopyFailure {
+                    at: WallTime(7),
+                    code: dfs_core::error::Code::Partial,
+                },
+            )],
         }),
         ClientResponse::ShardRoots(ShardRootsPage {
+            monitored: vec![(path("/d/m"), DirSnapshots::default())],
             roots: vec![path("/d/e")],
             next: None,
         }),

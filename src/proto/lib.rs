@@ -106,8 +106,8 @@ pub use change::reply::{
     redirect_deferred, was_redirected,
 };
 pub use change::snapshot::{
-    DirSnapshots, ScheduleInfo, ShardRootsPage, SnapshotAttrs, SnapshotInfo, SnapshotOp,
-    SnapshotStep,
+    CopyFailure, DirSnapshots, ScheduleInfo, ShardRootsPage, SnapshotAttrs, SnapshotInfo,
+    SnapshotOp, SnapshotStep,
 };
 pub use change::version::{ExpiryState, NewLock, NewPublicAcl, NewRetention, VersionStep};
 pub use client::facts::{KeyAccess, RequestCost, RequestFacts, RequestPaths};

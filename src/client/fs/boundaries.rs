@@ -9,6 +9,7 @@ use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, Kind, Name, ReadLevel, RecursiveStats};
 use dfs_proto::EntryInfo;
+use dfs_proto::ShardRootsPage;
 use dfs_proto::call::client as call;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
@@ -173,7 +174,12 @@ impl<'a> Fs<'a> {
 
     /// Returns the roots of the shards whose junctions are below a directory, in its own shard.
     pub(crate) async fn nearest_shard_roots(self, dir: &DfsPath) -> Result<Vec<DfsPath>> {
-        let mut roots = Vec::new();
+        Ok(self.roots_and_monitored(dir).await?.roots)
+    }
+
+    /// Like [`Self::nearest_shard_roots`], with the monitored directories of that shard.
+    pub(crate) async fn roots_and_monitored(self, dir: &DfsPath) -> Result<ShardRootsPage> {
+        let mut all = ShardRootsPage::default();
         let mut from = None;
         loop {
             let path = dir.clone();
@@ -182,10 +188,11 @@ impl<'a> Fs<'a> {
                 .rpc
                 .call(Destination::Path(dir.into()), request)
                 .await?;
-            roots.extend(page.roots);
+            all.roots.extend(page.roots);
+            all.monitored.extend(page.monitored);
             from = page.next;
             if from.is_none() {
-                return Ok(roots);
+                return Ok(all);
             }
         }
     }

@@ -421,10 +421,26 @@ impl MirrorRun<'_> {
         let in_use = self.pending_in_use().await?;
         let mut in_source = self.history.obsolete_in_source();
         in_source.retain(|snapshot| !in_use.contains(snapshot));
-        remove_snapshots(&self.source, in_source, &mut self.history.source).await?;
+        retire_snapshots(&self.source, in_source, &mut self.history.source).await?;
         let in_target = self.history.obsolete_in_target(self.options.keep);
-        remove_snapshots(&self.target, in_target, &mut self.history.target).await
+        retire_snapshots(&self.target, in_target, &mut self.history.target).await
     }
+}
+
+/// Like [`remove_snapshots`], but leaves those that are held to a later run.
+async fn retire_snapshots(
+    tree: &RemoteTree,
+    snapshots: Vec<SnapshotInfo>,
+    known: &mut Vec<SnapshotInfo>,
+) -> Result<()> {
+    for snapshot in snapshots {
+        tree.client
+            .snapshots()
+            .retire(&tree.root, &snapshot)
+            .await?;
+        known.retain(|it| *it != snapshot);
+    }
+    Ok(())
 }
 
 /// Removes snapshots of a tree, also from the list of the `known` ones.

@@ -7,7 +7,7 @@ use crate::rpc::call::Destination;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, Name};
 use dfs_proto::call::client as call;
-use dfs_proto::{DirSnapshots, SnapshotInfo};
+use dfs_proto::{DirSnapshots, ShardRootsPage, SnapshotInfo};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ impl<'a> Snapshots<'a> {
                 let visits = stream::iter(std::mem::take(&mut pending)).map(visit);
                 let mut visits = visits.buffered(CONCURRENT_SHARDS_MAX);
                 while let Some((visited, dir)) = visits.next().await {
-                    let (listing, roots) = match visited {
+                    let (listing, below) = match visited {
                         Err(error) if dir != *top && is_gone_or_hidden(&error) => continue,
                         Err(error) if dir != *top => {
                             failures.push(error.at(&dir));
@@ -77,7 +77,8 @@ impl<'a> Snapshots<'a> {
                         }
                         visited => visited?,
                     };
-                    pending.extend(roots);
+                    pending.extend(below.roots);
+                    dirs.extend(below.monitored);
                     if listing != DirSnapshots::default() {
                         dirs.insert(dir, listing);
                     }
@@ -111,9 +112,9 @@ impl<'a> Snapshots<'a> {
         Ok(())
     }
 
-    /// Returns the listing of a directory, and the nearest shard roots below it.
-    async fn visit(self, dir: &DfsPath) -> Result<(DirSnapshots, Vec<DfsPath>)> {
+    /// Returns the listing of a directory, and what its shard has below it.
+    async fn visit(self, dir: &DfsPath) -> Result<(DirSnapshots, ShardRootsPage)> {
         let listing = self.list(dir).await?;
-        Ok((listing, self.client.fs().nearest_shard_roots(dir).await?))
+        Ok((listing, self.client.fs().roots_and_monitored(dir).await?))
     }
 }

@@ -4,11 +4,14 @@ use crate::api::error::invalid_response;
 use crate::api::options::OpIds;
 use crate::api::report::ChangeReport;
 use crate::client::Snapshots;
-use dfs_core::error::{Error, Reason, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{CopyKind, DfsPath, Name, SnapshotOrigin, WallTime};
 use dfs_proto::{Effect, Op, SnapshotInfo, SnapshotOp, SnapshotStep};
 use futures::future::BoxFuture;
 use std::time::Duration;
+
+/// How long a command that is ending waits for a step that it can do without.
+const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A snapshot that was created or removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +49,7 @@ impl<'a> Snapshots<'a> {
     /// Removes a snapshot. The space that only it held is freed in the background.
     ///
     /// # Errors
-    /// `not_found`; `conflict` for a mirror's snapshot without `force`; those of
+    /// `not_found`; `conflict` for a held or a mirror's snapshot without `force`; those of
     /// [`Snapshots::change`].
     pub async fn remove(
         self,
@@ -78,6 +81,20 @@ impl<'a> Snapshots<'a> {
             force,
         };
         self.change_snapshot(dir, Some(name), step, ids).await
+    }
+
+    /// Removes a snapshot that this command has created and no longer needs, also a mirror's. Returns
+    /// false if it stays because it is held. One that is gone already is no error. Fails like
+    /// [`Snapshots::change`].
+    pub async fn retire(self, dir: &DfsPath, snapshot: &SnapshotInfo) -> Result<bool> {
+        let step = SnapshotStep::Retire {
+            id: snapshot.attrs.id,
+        };
+        match self.change(dir, step, &OpIds::Automatic).await {
+            Ok(changed) => Ok(changed.done.effect != Effect::Unchanged),
+            Err(error) if error.is(Reason::NoSuchSnapshot) => Ok(true),
+            Err(error) => Err(at_snapshot(error, dir, Some(&snapshot.name))),
+        }
     }
 
     /// Adds or replaces the schedule with this interval, which keeps its newest `keep` snapshots.
@@ -123,6 +140,19 @@ impl<'a> Snapshots<'a> {
     ) -> Result<ChangeReport> {
         let step = SnapshotStep::RecordCopy { kind, as_of };
         self.change(dir, step, ids).await
+    }
+
+    /// Records that a backup or mirror of the directory has failed, for the console. It gives up
+    /// soon and reports nothing, because the cluster may be the cause of that failure.
+    pub async fn record_failure(self, dir: &DfsPath, kind: CopyKind, code: Code) {
+        let step = SnapshotStep::RecordFailure { kind, code };
+        self.try_briefly(dir, step).await;
+    }
+
+    /// Executes a step that may as well be lost.
+    pub(super) async fn try_briefly(self, dir: &DfsPath, step: SnapshotStep) {
+        let changed = self.change(dir, step, &OpIds::Automatic);
+        let _ = tokio::time::timeout(OPTIONAL_STEP_TIMEOUT, changed).await;
     }
 
     /// Executes any operation on the snapshots of a directory.
@@ -173,6 +203,7 @@ fn at_snapshot(error: Error, dir: &DfsPath, name: Option<&Name>) -> Error {
         Reason::SnapshotExists,
         Reason::AdminsSnapshot,
         Reason::MirrorBase,
+        Reason::SnapshotHeld,
     ];
     let path = name.and_then(|name| dir.snapshot(name).ok());
     match (error.reason, path) {

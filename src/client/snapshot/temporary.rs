@@ -1,11 +1,11 @@
-//! A temporary snapshot, which is renewed in the background while its guard exists.
+//! Temporary snapshots and holds: leases that are renewed in the background while their guard exists.
 
 use crate::api::options::OpIds;
 use crate::client::{Client, Snapshots};
 use crate::snapshot::manage::SnapshotReport;
-use dfs_core::error::{Reason, Result};
-use dfs_core::limits::TEMPORARY_SNAPSHOT_TTL_MS;
-use dfs_core::types::{DfsPath, Name, SnapshotId, SnapshotOrigin};
+use dfs_core::error::{Code, Reason, Result};
+use dfs_core::limits::{SNAPSHOT_HOLD_TTL_MS, TEMPORARY_SNAPSHOT_TTL_MS};
+use dfs_core::types::{DfsPath, Name, SnapshotOrigin};
 use dfs_proto::{SnapshotInfo, SnapshotStep};
 use futures::future::{BoxFuture, select};
 use std::time::Duration;
@@ -13,6 +13,8 @@ use tokio::sync::oneshot;
 
 /// The time between renewals. The snapshot survives 22 failed ones in a row.
 const RENEW_EVERY: Duration = Duration::from_millis(TEMPORARY_SNAPSHOT_TTL_MS / 24);
+/// The same for a hold, which survives 13.
+const RENEW_HOLD_EVERY: Duration = Duration::from_millis(SNAPSHOT_HOLD_TTL_MS / 15);
 
 /// Keeps a temporary snapshot from expiring. If the guard is dropped without
 /// [`remove`](Self::remove), the cluster removes the snapshot within a day.
@@ -23,6 +25,18 @@ pub struct TemporarySnapshot {
     created: SnapshotReport,
     /// Dropping it ends the renewals.
     _renewer: oneshot::Sender<()>,
+}
+
+/// Keeps a snapshot from being removed. If the guard is dropped without
+/// [`release`](Self::release), the hold ends within 15 minutes.
+#[derive(Debug)]
+pub struct SnapshotHold {
+    client: Client,
+    dir: DfsPath,
+    info: SnapshotInfo,
+    holder: u64,
+    /// Dropping it ends the renewals. `None`: there is no hold.
+    renewer: Option<oneshot::Sender<()>>,
 }
 
 impl<'a> Snapshots<'a> {
@@ -42,12 +56,8 @@ impl<'a> Snapshots<'a> {
             let created = self
                 .change_snapshot(dir, name, step, &OpIds::Automatic)
                 .await?;
-            let (renewer, dropped) = oneshot::channel();
-            let renewals = renew(self.client.clone(), dir.clone(), created.snapshot.attrs.id);
-            let task = Box::pin(async move {
-                select(dropped, Box::pin(renewals)).await;
-            });
-            self.client.env().spawn.spawn("snapshot renewal", task);
+            let id = created.snapshot.attrs.id;
+            let renewer = self.keep_renewed(dir, SnapshotStep::Renew { id }, RENEW_EVERY);
             Ok(TemporarySnapshot {
                 client: self.client.clone(),
                 dir: dir.clone(),
@@ -55,6 +65,72 @@ impl<'a> Snapshots<'a> {
                 _renewer: renewer,
             })
         })
+    }
+
+    /// Holds a snapshot while the guard exists: no schedule or mirror removes it, and a user only by
+    /// force. A user who may not remove the snapshot cannot hold it either, and gets a guard without
+    /// a hold. So does one who has too many holds.
+    ///
+    /// # Errors
+    /// Those of [`Snapshots::get`] and [`Snapshots::change`], except `denied` for the hold.
+    pub fn hold(self, dir: &'a DfsPath, name: &'a Name) -> BoxFuture<'a, Result<SnapshotHold>> {
+        Box::pin(async move {
+            let info = self.get(dir, name).await?;
+            let id = info.attrs.id;
+            let holder = self.client.env().rng.u64();
+            let step = SnapshotStep::Hold { id, holder };
+            let renewer = match self.change(dir, step.clone(), &OpIds::Automatic).await {
+                Ok(_) => Some(self.keep_renewed(dir, step, RENEW_HOLD_EVERY)),
+                Err(error) if matches!(error.code, Code::Denied | Code::NoSpace) => None,
+                Err(error) => return Err(error.at(dir.snapshot(name)?)),
+            };
+            Ok(SnapshotHold {
+                client: self.client.clone(),
+                dir: dir.clone(),
+                info,
+                holder,
+                renewer,
+            })
+        })
+    }
+
+    /// Repeats a step in the background until the result is dropped.
+    fn keep_renewed(
+        self,
+        dir: &DfsPath,
+        step: SnapshotStep,
+        every: Duration,
+    ) -> oneshot::Sender<()> {
+        let (renewer, dropped) = oneshot::channel();
+        let renewals = renew(self.client.clone(), dir.clone(), step, every);
+        let task = Box::pin(async move {
+            select(dropped, Box::pin(renewals)).await;
+        });
+        self.client.env().spawn.spawn("snapshot renewal", task);
+        renewer
+    }
+}
+
+impl SnapshotHold {
+    /// Returns the snapshot's name and attributes.
+    pub fn info(&self) -> &SnapshotInfo {
+        &self.info
+    }
+
+    /// Returns false if the user could not hold the snapshot, which may then be removed at any time.
+    pub fn is_held(&self) -> bool {
+        self.renewer.is_some()
+    }
+
+    /// Ends the hold. If that fails, it expires.
+    pub async fn release(mut self) {
+        if self.renewer.take().is_some() {
+            let step = SnapshotStep::Release {
+                id: self.info.attrs.id,
+                holder: self.holder,
+            };
+            self.client.snapshots().try_briefly(&self.dir, step).await;
+        }
     }
 }
 
@@ -69,36 +145,28 @@ impl TemporarySnapshot {
         &self.created.snapshot
     }
 
-    /// Removes the snapshot, if it still exists.
+    /// Removes the snapshot, if it still exists. One that another command holds expires with that hold.
     ///
     /// # Errors
     /// Those of [`Snapshots::change`]. The snapshot then expires.
     pub async fn remove(self) -> Result<()> {
         let snapshots = self.client.snapshots();
-        let ids = OpIds::Automatic;
-        match snapshots
-            .remove_listed(&self.dir, self.info(), true, &ids)
-            .await
-        {
-            Err(error) if !error.is(Reason::NoSuchSnapshot) => Err(error),
-            _ => Ok(()),
-        }
+        snapshots.retire(&self.dir, self.info()).await.map(drop)
     }
 }
 
-/// Renews a snapshot until it no longer exists.
-async fn renew(client: Client, dir: DfsPath, id: SnapshotId) {
+/// Repeats a renewal until its snapshot no longer exists.
+async fn renew(client: Client, dir: DfsPath, step: SnapshotStep, every: Duration) {
     loop {
-        tokio::time::sleep(RENEW_EVERY).await;
-        let step = SnapshotStep::Renew { id };
+        tokio::time::sleep(every).await;
         match client
             .snapshots()
-            .change(&dir, step, &OpIds::Automatic)
+            .change(&dir, step.clone(), &OpIds::Automatic)
             .await
         {
             Ok(_) => {}
             Err(error) if error.is(Reason::NoSuchSnapshot) => return,
-            Err(error) => tracing::warn!(%dir, %error, "cannot renew a temporary snapshot"),
+            Err(error) => tracing::warn!(%dir, %error, "cannot renew the lease on a snapshot"),
         }
     }
 }

@@ -33,7 +33,7 @@ pub struct Args {
     /// With --all, include the directories below
     #[arg(short, long, conflicts_with = "names")]
     recursive: bool,
-    /// Also remove snapshots that a mirror needs for its next run
+    /// Also remove snapshots that a running command holds, or that a mirror needs for its next run
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -126,6 +126,8 @@ impl Reason {
             | R::TooManySchedules { .. } => Code::NoSpace,
             R::MirrorBase | R::CannotLink | R::SeparatesLinks => Code::Conflict,
             R::InvalidSchedule => Code::Usage,
+            R::SnapshotHeld => Code::Conflict,
+            R::TooManyHolds | R::TooManyMonitored => Code::NoSpace,
             R::QuotaExceeded(_) => Code::NoSpace,
             R::OnlyAdminSetsQuota => Code::Denied,
         }

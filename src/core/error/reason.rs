@@ -350,6 +350,11 @@ pub enum Reason {
     // --- chunks ---
     /// All nodes have responded, and they have too little of a chunk to read it.
     ChunkLost,
+
+    // --- holds on snapshots, and recorded copies ---
+    SnapshotHeld,
+    TooManyHolds,
+    TooManyMonitored,
 }
 
 /// How a request is malformed.

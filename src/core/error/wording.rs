@@ -238,10 +238,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         }
         R::TooManyLeases { max } => return format!("too many locks (the limit is {max})"),
         R::TooManyUserShards { max } => {
-            return format!(
-                "moving it there needs a new shard, and your moves have created too many (the \
-                 limit `user_shards` is {max})"
-            );
+            return format!("it needs a new shard, and you have too many (`user_shards` is {max})");
         }
         R::OnlyAdminForcesUnlock => "only an administrator may release a lock without its token",
         R::Unknown(code) => return format!("the request was rejected ({})", code.name()),
@@ -326,6 +323,9 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         }
         R::AdminsSnapshot => "permission denied (the snapshot or schedule is an administrator's)",
         R::MirrorBase => "a mirror may need this snapshot for its next run",
+        R::SnapshotHeld => "a running backup, clone or rollback holds this snapshot",
+        R::TooManyHolds => "the snapshots of this directory have too many holds",
+        R::TooManyMonitored => "too many directories of its shard have a recorded backup or mirror",
         R::NoSuchSchedule => "no such snapshot schedule",
         R::TooManySchedules { max } => {
             return format!("too many snapshot schedules (the limit is {max})");
@@ -417,7 +417,7 @@ fn hint(reason: Reason) -> Option<String> {
         R::InvalidTtl => "choose a TTL in that range; a lock can be renewed",
         R::TooManyLeases { .. } => "release some, or lock a directory's entries as a whole",
         R::TooManyUserShards { .. } => {
-            "copy it with `dfs cp -r`, or ask an administrator to merge shards or raise the limit"
+            "ask an administrator to merge shards or raise the limit; `dfs cp -r` needs no shard"
         }
         R::OnlyAdminForcesUnlock => "pass the token, or wait until the lease ends",
         R::Unknown(_) => "upgrade this program to see the reason",
@@ -485,6 +485,8 @@ fn hint(reason: Reason) -> Option<String> {
         R::AdminsSnapshot | R::OnlyAdminSetsQuota => "ask an administrator",
         R::QuotaExceeded(excess) => quota::hint(excess),
         R::MirrorBase => "use --force if the mirror is no longer used",
+        R::SnapshotHeld => "wait until it has ended, or use --force, which makes it fail",
+        R::TooManyMonitored => "clear some with `dfs snapshot unmonitor`",
         R::NoSuchSchedule => "`dfs snapshot schedule ls` shows the schedules",
         R::TooManySchedules { .. } => "remove one with `dfs snapshot schedule rm`",
         _ => return None,

@@ -142,6 +142,7 @@ fn hint_of(error: &Error) -> Option<&'static str> {
         (Some(R::HasSnapshots), _) => "remove them first: DELETE /v1/snapshots and /v1/schedules",
         (Some(R::TooManySnapshots { .. }), _) => "remove some: DELETE /v1/snapshots/PATH?name=NAME",
         (Some(R::TooManySchedules { .. }), _) => "remove one: DELETE /v1/schedules/PATH?every=DUR",
+        (Some(R::SnapshotHeld), _) => "wait until it has ended, or remove it with `force=true`",
         (Some(R::MirrorBase), _) => "if the mirror has ended, remove it with `force=true`",
         (Some(R::Versioning(why)), _) => return versioning_hint(why),
         (Some(R::OnlyOwnerPurges), _) => "remove it without `purge`",

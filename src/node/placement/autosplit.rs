@@ -247,7 +247,7 @@ impl Placement {
             || -> Result<Revision> { Ok(read::header(&shard.machine.view()?)?.revision) };
         // A home shard cannot be merged, and any other with snapshot rows would keep its replicas.
         if shard.applied_header()?.snapshot_summary().newest > 0
-            || home::is_home(&shard.machine.view()?)?
+            || home::is_protected(&shard.machine.view()?)?
         {
             return Ok(());
         }

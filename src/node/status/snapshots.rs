@@ -66,13 +66,17 @@ impl SnapshotVitalsWorker {
             return Ok(());
         }
         self.visits.again(shard.id);
-        let read = |view: &GroupView| home::listing(view);
-        let listing = shard.read(ReadLevel::Stale, read).await?;
+        let read = |view: &GroupView| Ok((home::listing(view)?, home::monitored(view)?));
+        let (listing, monitored) = shard.read(ReadLevel::Stale, read).await?;
         self.read_at.insert(shard.id, applied);
         let mut all = status.snapshots.lock();
         match shard.machine.prefix() {
-            Some(path) if listing != DirSnapshots::default() => {
-                all.entry(shard.id).or_default().update(&path, listing)
+            Some(path) if listing != DirSnapshots::default() || !monitored.is_empty() => {
+                let vitals = all.entry(shard.id).or_default();
+                vitals.update(&path, listing);
+                for (dir, listing) in monitored {
+                    vitals.add_copies(dir.as_str(), &listing.copies);
+                }
             }
             _ => drop(all.remove(&shard.id)),
         }

@@ -485,11 +485,15 @@ fn of_object(ObjectOp { path, step, .. }: &ObjectOp) -> OpFacts<'_> {
 
 fn of_snapshot(SnapshotOp { path, step }: &SnapshotOp) -> OpFacts<'_> {
     let audit = match step {
-        SnapshotStep::Renew { .. } => Audit::IfDenied,
+        SnapshotStep::Renew { .. } | SnapshotStep::Hold { .. } | SnapshotStep::Release { .. } => {
+            Audit::IfDenied
+        }
         SnapshotStep::Create { .. }
         | SnapshotStep::Remove { .. }
         | SnapshotStep::SetSchedule { .. }
         | SnapshotStep::RemoveSchedule { .. }
+        | SnapshotStep::Retire { .. }
+        | SnapshotStep::RecordFailure { .. }
         | SnapshotStep::RecordCopy { .. } => Audit::Always,
     };
     OpFacts {

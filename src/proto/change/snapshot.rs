@@ -2,6 +2,7 @@
 //! store the operations in their logs: append variants, never reorder.
 
 use bytes::Bytes;
+use dfs_core::error::Code;
 use dfs_core::types::{CopyKind, DfsPath, Name, SnapshotId, SnapshotOrigin, Uid, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +30,7 @@ pub enum SnapshotStep {
         name: Name,
         /// Only if the name still refers to this snapshot; `None`: to any.
         id: Option<SnapshotId>,
-        /// Also if a mirror has created it.
+        /// Also if it is held, or a mirror has created it.
         force: bool,
     },
     /// Adds or replaces the schedule with this interval.
@@ -43,6 +44,17 @@ pub enum SnapshotStep {
         /// the record.
         as_of: Option<WallTime>,
     },
+    /// Records that a backup or mirror has failed, until one completes. It has no message, which
+    /// could name entries that not every reader of the record may see.
+    RecordFailure { kind: CopyKind, code: Code },
+    /// Takes or renews a hold, which keeps the snapshot for `SNAPSHOT_HOLD_TTL_MS`. The client
+    /// chooses `holder` at random.
+    Hold { id: SnapshotId, holder: u64 },
+    /// Ends a hold, if it exists.
+    Release { id: SnapshotId, holder: u64 },
+    /// Removes a snapshot that the command that created it no longer needs. Leaves a held one, and
+    /// returns `Effect::Unchanged`; if that is temporary, it expires with its last hold.
+    Retire { id: SnapshotId },
 }
 
 /// The attributes of a snapshot, which never change.
@@ -92,13 +104,25 @@ pub struct DirSnapshots {
     pub schedules: Vec<ScheduleInfo>,
     /// The time of the newest state that was copied, for each kind that has a record.
     pub copies: Vec<(CopyKind, WallTime)>,
+    /// The kinds of copy whose latest run has failed.
+    pub failures: Vec<(CopyKind, CopyFailure)>,
+}
+
+/// A backup or mirror that has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyFailure {
+    pub at: WallTime,
+    /// `partial` if only some entries have failed.
+    pub code: Code,
 }
 
 /// Some of the shard roots directly below a directory. Only a shard's root can have snapshots.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardRootsPage {
     /// Those that the user could find by listing.
     pub roots: Vec<DfsPath>,
+    /// The other such directories that have a recorded backup or mirror.
+    pub monitored: Vec<(DfsPath, DirSnapshots)>,
     /// Where the next page starts; `None`: this is the last.
     pub next: Option<Bytes>,
 }

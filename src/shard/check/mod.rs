@@ -82,6 +82,7 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
         content_checksum: 0,
         locks_by_dir: BTreeMap::new(),
         quota_dirs: Vec::new(),
+        monitored_dirs: Vec::new(),
     };
     check.tables()?;
     check.leases()?;
@@ -130,6 +131,8 @@ struct Check<'v> {
     locks_by_dir: BTreeMap<Inode, u64>,
     /// The directories that belong in the index of quotas.
     quota_dirs: Vec<Inode>,
+    /// The same for the index of monitored directories.
+    monitored_dirs: Vec<Inode>,
 }
 
 impl Check<'_> {

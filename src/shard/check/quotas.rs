@@ -1,4 +1,4 @@
-//! Pure: checks the index of quotas, and the counters of owners.
+//! Pure: checks the indexes of quotas and of monitored directories, and the counters of owners.
 
 use crate::check::Check;
 use crate::quotas::survey::differences;
@@ -11,10 +11,11 @@ use dfs_core::types::{Inode, Usage};
 impl Check<'_> {
     /// Notes a directory's record. The walk reports one that is corrupt.
     pub(super) fn note_quota(&mut self, key: &[u8], value: &[u8]) {
-        if let (Ok(inode), Ok(record)) = (keys::inode_of(key), decode::<DirRecord>(value))
-            && record.is_indexed(inode)
-        {
-            self.quota_dirs.push(inode);
+        if let (Ok(inode), Ok(record)) = (keys::inode_of(key), decode::<DirRecord>(value)) {
+            self.quota_dirs
+                .extend(record.is_indexed(inode).then_some(inode));
+            self.monitored_dirs
+                .extend(record.is_monitored(inode).then_some(inode));
         }
     }
 
@@ -32,6 +33,10 @@ impl Check<'_> {
         self.quota_dirs.sort_unstable();
         if batch.indexed_dirs(Inode(0), usize::MAX)? != self.quota_dirs {
             self.problem("the directories with quotas and their index do not agree".to_owned());
+        }
+        self.monitored_dirs.sort_unstable();
+        if batch.monitored_dirs(Inode(0), usize::MAX)? != self.monitored_dirs {
+            self.problem("the monitored directories and their index do not agree".to_owned());
         }
         let Some(counts) = batch.header().owner_counts() else {
             return batch.quota_rows().map(drop);

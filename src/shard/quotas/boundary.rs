@@ -4,6 +4,7 @@
 use crate::schema::quotas::{DirQuota, QuotaRow, index_key, row_key};
 use crate::schema::records::encode;
 use crate::schema::reject::corrupt_record;
+use crate::schema::snapshots::monitored_key;
 use crate::state::dir_delta::DirDelta;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
@@ -91,7 +92,8 @@ pub(crate) fn before_split(
 }
 
 impl ChildQuotas {
-    /// Returns the new shard's quota table. `has_left` tells which directories it gets.
+    /// Returns the new shard's quota table, and its index of monitored directories. `has_left` tells
+    /// which directories it gets.
     pub(crate) fn into_records(
         mut self,
         batch: &mut WriteBatch<'_>,
@@ -105,6 +107,12 @@ impl ChildQuotas {
                 batch.put_quota_row(id, &QuotaRow::default());
                 batch.delete(index_key(dir));
                 records.push((index_key(dir), Some(Bytes::new())));
+            }
+        }
+        for dir in batch.monitored_dirs(Inode(0), usize::MAX)? {
+            if has_left(batch, dir)? {
+                batch.delete(monitored_key(dir));
+                records.push((monitored_key(dir), Some(Bytes::new())));
             }
         }
         for (id, row) in self.0 {

@@ -58,6 +58,7 @@
 //! | 54 | snapshots by age | inverted shard time u64, inverted sequence u64 | empty | copied |
 //! | 58 | snapshot home | 00, name | `DirSnapshot` | stays in the parent |
 //! | 58 | snapshot home | 01 | `HomeRecord` | stays in the parent |
+//! | 58 | [monitored directories](crate::schema::snapshots) | 02, inode u64 | empty | divided |
 //! | 5c | [quotas](crate::schema::quotas) | kind, inode or uid u64 | `QuotaRow`, `Allowance`, or empty | divided; allowances stay |
 //! | 60 | [delegations](crate::schema::delegations) | kind, then a path, fence or uid | `Delegation` and others | stays in the parent |
 

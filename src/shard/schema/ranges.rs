@@ -6,6 +6,7 @@ use crate::schema::records::{
     ChildShard, DirRecord, Header, Inherited, ParentLink, PathStep, SubtreeFields, decode,
 };
 use crate::schema::reject::corrupt_record;
+use crate::schema::snapshots::RecordedCopies;
 use crate::schema::versioning::VersionStats;
 use bytes::Bytes;
 use dfs_access::{Acls, Permissions};
@@ -240,6 +241,7 @@ impl DirRecord {
         self.attrs.extensions.take::<VersionStats>();
         self.attrs.extensions.take::<Division>();
         self.attrs.extensions.take::<LifecycleRecord>();
+        self.attrs.extensions.take::<RecordedCopies>();
         self.attrs
     }
 

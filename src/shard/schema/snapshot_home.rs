@@ -6,7 +6,7 @@ use crate::schema::snapshots::SnapshotRow;
 use dfs_core::codec;
 use dfs_core::limits::PARTICIPANTS_MAX;
 use dfs_core::types::{
-    CopyKind, Extension, Extensions, GroupId, ShardTime, SnapshotId, SnapshotOrigin, WallTime,
+    Extension, Extensions, GroupId, ShardTime, SnapshotId, SnapshotOrigin, WallTime,
 };
 use dfs_proto::{ScheduleInfo, SnapshotAttrs};
 use serde::{Deserialize, Serialize};
@@ -35,23 +35,33 @@ impl DirSnapshot {
     }
 }
 
-/// The schedules and recorded copies of the shard's root directory. Not stored if it is the default.
+/// The schedules and holds of the shard's root directory. Not stored if it is the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HomeRecord {
     /// By their intervals in milliseconds.
     pub schedules: BTreeMap<u64, Schedule>,
-    /// The last completed backup and mirror.
-    pub copies: BTreeMap<CopyKind, RecordedCopy>,
+    /// It may include some that have expired, or whose snapshot was removed by force.
+    pub holds: Vec<Hold>,
     pub extensions: Extensions,
 }
 
-/// A completed backup or mirror.
+impl HomeRecord {
+    /// Returns whether a snapshot has a hold that has not expired.
+    pub fn is_held(&self, id: SnapshotId, now: ShardTime) -> bool {
+        let mut holds = self.holds.iter();
+        holds.any(|hold| hold.snapshot == id && hold.expires > now)
+    }
+}
+
+/// A lease that keeps a snapshot from being removed without force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordedCopy {
-    /// The time of the state that was copied.
-    pub as_of: WallTime,
-    /// Only administrators may change the record, or the owner could silence their alert.
+pub struct Hold {
+    pub snapshot: SnapshotId,
+    /// Distinguishes the holds of several commands.
+    pub holder: u64,
+    /// The owner cannot release it, and it does not count against the owner's limit.
     pub by_admin: bool,
+    pub expires: ShardTime,
 }
 
 /// A snapshot schedule. It uses wall clock time, because shard time stops without a leader.
@@ -115,7 +125,7 @@ pub enum SnapshotTask {
         due: WallTime,
         error: String,
     },
-    /// Removes the temporary snapshots that have expired.
+    /// Removes the temporary snapshots that have expired and are not held.
     Expire,
     /// Drops the rows of snapshots that their home shards have removed.
     DropRows(Vec<SnapshotId>),

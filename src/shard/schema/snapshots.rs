@@ -1,12 +1,17 @@
-//! Pure: the records that every shard of a directory snapshot stores.
-//! `docs/design/metadata/snapshots.md` explains how they work together.
+//! Pure: the records that every shard of a directory snapshot stores, and that of a directory's last
+//! backup and mirror. `docs/design/metadata/snapshots.md` explains how they work together.
 
-use crate::schema::records::{Header, Released};
+use crate::schema::keys;
+use crate::schema::records::{DirRecord, Header, Released};
+use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::Result;
-use dfs_core::types::{Extension, Extensions, GroupId, Inode, ShardTime, SnapshotId};
-use dfs_proto::Origin;
+use dfs_core::types::{
+    CopyKind, Extension, Extensions, GroupId, Inode, ShardTime, SnapshotId, WallTime,
+};
+use dfs_proto::{CopyFailure, DirSnapshots, Origin};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Records that a snapshot covers this shard. A split copies the row unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,4 +91,54 @@ pub(crate) fn visible_above(entry: &[u8]) -> Result<u64> {
         // Its inode may be from another shard's range, and says nothing about its age.
         EntryStart::Junction => 0,
     })
+}
+
+/// The prefix of the index of monitored directories. An inode follows, and the value is empty.
+pub(crate) const MONITORED: [u8; 2] = [keys::SNAPSHOT_HOME, 2];
+
+/// The extension field of a *monitored* directory. It follows renames, splits and merges, so it keeps
+/// no shard in existence. Clients do not get it with the attributes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedCopies(pub BTreeMap<CopyKind, RecordedCopy>);
+
+impl Extension for RecordedCopies {
+    const TAG: u16 = 87;
+}
+
+/// The results of the backups, or the mirrors, of a directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedCopy {
+    /// The time of the newest state that was copied completely; `None`: no run has completed.
+    pub as_of: Option<WallTime>,
+    /// `None`: the latest run has completed.
+    pub failure: Option<CopyFailure>,
+    /// Only administrators may change the record, or the owner could silence their alert.
+    pub by_admin: bool,
+}
+
+impl DirRecord {
+    pub(crate) fn copies(&self) -> RecordedCopies {
+        self.attrs.extensions.get().unwrap_or_default()
+    }
+
+    /// Returns whether the directory, which has this inode, belongs in the index. A shard's root
+    /// needs no row.
+    pub(crate) fn is_monitored(&self, inode: Inode) -> bool {
+        self.attrs.extensions.contains::<RecordedCopies>() && self.parent != inode
+    }
+
+    /// Returns the recorded copies as clients get them.
+    pub(crate) fn listed_copies(&self) -> DirSnapshots {
+        let mut listing = DirSnapshots::default();
+        for (kind, copy) in self.copies().0 {
+            listing.copies.extend(copy.as_of.map(|time| (kind, time)));
+            listing.failures.extend(copy.failure.map(|it| (kind, it)));
+        }
+        listing
+    }
+}
+
+/// Returns the key of a directory in the index of monitored ones.
+pub(crate) fn monitored_key(dir: Inode) -> Bytes {
+    [&MONITORED[..], &dir.0.to_be_bytes()].concat().into()
 }

@@ -129,6 +129,12 @@ impl Importer<'_> {
         if let Some(id) = &mut record.attrs.xattrs {
             *id = self.blob(batch, *id, dir.xattrs.clone().ok_or(MALFORMED)?)?;
         }
+        // Otherwise a user could exceed the limit by moving directories here.
+        let mut copies = record.copies();
+        if copies.0.values().any(|it| !it.by_admin) && !batch.may_monitor_more()? {
+            copies.0.retain(|_, copy| copy.by_admin);
+            record.attrs.extensions.set_or_remove(&copies);
+        }
         let id = record.attrs.id;
         staging::create_dir(batch, inode, record)?;
         self.link(batch, slot, &dir.link, Entry::Dir { inode, id })

@@ -111,7 +111,7 @@ pub(super) fn export_tree(
     let header = read::header(view)?;
     if has_children(view)? {
         return reject(Reason::HasChildShards);
-    } else if home::is_home(view)? {
+    } else if home::is_protected(view)? {
         return reject(Reason::HasSnapshots);
     } else if evicted::has_marks(view, header.time)? {
         return reject(Reason::HasEvictedSlots);

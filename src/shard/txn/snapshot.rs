@@ -103,7 +103,7 @@ pub fn state(view: &dyn KeyspaceRead) -> Result<SnapshotState> {
     Ok(SnapshotState {
         has_intents: has_intents(view)?,
         has_rows: batch.header().snapshot_summary().newest > 0,
-        is_empty: batch.dir(root)?.stats.entries == 0 && !home::is_home(view)?,
+        is_empty: batch.dir(root)?.stats.entries == 0 && !home::is_protected(view)?,
         children: child_ids(batch, root)?,
     })
 }
@@ -210,8 +210,10 @@ pub(super) fn finish(
 }
 
 fn expire(batch: &mut WriteBatch<'_>) -> Result<()> {
+    let now = batch.header().time;
+    let record = home::record(batch)?;
     for (name, snapshot) in home::by_name(batch)? {
-        if snapshot.has_expired(batch.header().time) {
+        if snapshot.has_expired(now) && !record.is_held(snapshot.attrs.id, now) {
             home::remove(batch, &name, &snapshot)?;
         }
     }

@@ -82,7 +82,7 @@ pub(super) struct RemoveQuery {
     name: String,
     /// Fails with 404 unless the snapshot has this id. A name can be reused, but an id cannot.
     id: Option<u64>,
-    /// Removes it even if a mirror may need it for its next run.
+    /// Removes it even if it is held, or a mirror may need it for its next run.
     #[serde(default)]
     force: bool,
 }

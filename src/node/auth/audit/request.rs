@@ -227,6 +227,13 @@ fn snapshot(step: &SnapshotStep) -> Action {
         SnapshotStep::RemoveSchedule { every_ms } => {
             Action::act("snapshot schedule rm", json!({"every_ms": every_ms}))
         }
+        SnapshotStep::Hold { .. } => Action::new("snapshot hold"),
+        SnapshotStep::Release { .. } => Action::new("snapshot release"),
+        SnapshotStep::Retire { id } => Action::act("snapshot rm", json!({"id": id.0})),
+        SnapshotStep::RecordFailure { kind, code } => {
+            let args = json!({"kind": kind.as_str(), "failure": code.name()});
+            Action::act("snapshot record", args)
+        }
         SnapshotStep::RecordCopy { kind, as_of } => {
             let name = as_of.map_or("snapshot unmonitor", |_| "snapshot record");
             Action::act(name, json!({"kind": kind.as_str()}))

@@ -6,7 +6,8 @@ use dfs_env::metrics::RegisterValues;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 
-/// Registers the gauges of each directory. Without `with_paths`, only its shard identifies it.
+/// Registers the gauges of each directory. Without `with_paths`, only its shard identifies it, and
+/// the oldest copy stands for all directories of a shard.
 pub(super) fn register(
     registry: &mut Registry,
     dirs: &BTreeMap<GroupId, SnapshotVitals>,
@@ -34,9 +35,18 @@ pub(super) fn register(
         (CopyKind::Mirror, "dfs_mirror_age_seconds"),
     ] {
         let help = "Age of the newest state of a directory that was copied completely";
-        gauges(name, help, &|dir| {
-            let (_, as_of) = dir.copies.iter().find(|copy| copy.0 == kind)?;
-            Some(age(*as_of, now).as_secs())
+        let mut oldest = BTreeMap::new();
+        for (shard, dir) in dirs {
+            for (path, _, as_of) in dir.copies.iter().filter(|copy| copy.1 == kind) {
+                let path = if with_paths { path.as_str() } else { "" };
+                let time = oldest.entry((shard, path)).or_insert(*as_of);
+                *time = (*time).min(*as_of);
+            }
+        }
+        let series = oldest.into_iter().map(|((shard, path), as_of)| {
+            let labels = [("shard", shard.to_string()), ("path", path.to_owned())];
+            (labels, age(as_of, now).as_secs())
         });
+        registry.gauges(name, help, series);
     }
 }

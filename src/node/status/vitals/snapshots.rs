@@ -8,7 +8,8 @@ use std::time::Duration;
 /// A schedule is overdue this long after its time. That covers an election and several retries.
 const OVERDUE_AFTER: Duration = Duration::from_secs(60);
 
-/// What the leader of a shard reports about the snapshots of its root directory.
+/// What the leader of a shard reports about the snapshots of its root directory, and about the
+/// recorded copies of all its directories.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SnapshotVitals {
     pub path: String,
@@ -16,7 +17,8 @@ pub(crate) struct SnapshotVitals {
     pub newest: Option<WallTime>,
     /// Shortest interval first.
     pub schedules: Vec<ScheduleInfo>,
-    pub copies: Vec<(CopyKind, WallTime)>,
+    /// The path, the kind, and the time of the newest state that was copied.
+    pub copies: Vec<(String, CopyKind, WallTime)>,
     /// The snapshots that lack one of their shards.
     pub corrupt: Vec<(Name, SnapshotId)>,
 }
@@ -29,7 +31,14 @@ impl SnapshotVitals {
         self.newest = all().rfind(|it| !it.temporary).map(|it| it.created);
         self.corrupt.retain(|(_, id)| all().any(|it| it.id == *id));
         self.schedules = listing.schedules;
-        self.copies = listing.copies;
+        self.copies.clear();
+        self.add_copies(&self.path.clone(), &listing.copies);
+    }
+
+    /// Adds the recorded copies of one directory.
+    pub fn add_copies(&mut self, path: &str, copies: &[(CopyKind, WallTime)]) {
+        let with_path = |&(kind, as_of)| (path.to_owned(), kind, as_of);
+        self.copies.extend(copies.iter().map(with_path));
     }
 
     /// Returns at most one check of each code.

@@ -137,9 +137,9 @@ fn as_merge_error(error: Error) -> Error {
     if !error.is(Reason::HasSnapshots) {
         return error;
     }
-    let why = "a shard with snapshots, a schedule or a recorded backup or mirror cannot be merged";
+    let why = "a shard with snapshots or a schedule cannot be merged";
     Error::new(Code::Conflict, why)
-        .hint("remove them with `dfs snapshot rm`, `schedule rm` and `unmonitor`")
+        .hint("remove them with `dfs snapshot rm` and `dfs snapshot schedule rm`")
 }
 
 fn timed_out() -> Error {

@@ -12,7 +12,7 @@ use crate::txn::prepare::freeze::ensure_freezable;
 use crate::txn::step::{must_retry, unexpected_response};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime, Uid};
-use dfs_proto::SnapshotOp;
+use dfs_proto::{SnapshotOp, SnapshotStep};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::keys;
 use dfs_shard::schema::snapshot_home::{SnapshotFreeze, SnapshotTask, SnapshotTotals};
@@ -42,6 +42,13 @@ impl Coordinator {
             // Only the leader may set this field.
             request.mutation.extensions.take::<SnapshotTotals>();
             let path = op.path.clone();
+            // A temporary snapshot leaves an ordinary shard behind, which is merged like any other.
+            let purpose = match op.step {
+                SnapshotStep::Create {
+                    temporary: true, ..
+                } => SplitPurpose::General,
+                _ => SplitPurpose::Snapshots,
+            };
             let tried = request.clone();
             let wall = self.env.clock.wall().into();
             let plan = move |view: &GroupView| snapshot::plan(view, &tried, &op, wall);
@@ -50,7 +57,8 @@ impl Coordinator {
                 // The state machine then redirects the client to the new shard.
                 SnapshotPlan::Split(children) => {
                     self.probe_shards(children).await?;
-                    self.split_home(shard, &path, request.user.uid).await?;
+                    self.split_home(shard, purpose, &path, request.user.uid)
+                        .await?;
                 }
                 SnapshotPlan::Freeze => {
                     let (since, totals) = self.freeze_descendants(shard, prepared).await?;
@@ -63,7 +71,13 @@ impl Coordinator {
         })
     }
 
-    async fn split_home(self: &Arc<Self>, shard: &Group, path: &DfsPath, user: Uid) -> Result<()> {
+    async fn split_home(
+        self: &Arc<Self>,
+        shard: &Group,
+        purpose: SplitPurpose,
+        path: &DfsPath,
+        user: Uid,
+    ) -> Result<()> {
         if !self.has_capacity_for_shard() {
             let why = format!(
                 "its first snapshot needs a new shard, but the nodes have {REPLICAS_PER_NODE_MAX} replicas each"
@@ -72,10 +86,7 @@ impl Coordinator {
             return Err(Error::new(Code::NoSpace, why).hint(hint).at(path));
         }
         let _drain = self.drain(shard, Some(path)).await?;
-        match self
-            .split_for(SplitPurpose::Snapshots, shard.id, path.clone(), user)
-            .await
-        {
+        match self.split_for(purpose, shard.id, path.clone(), user).await {
             Ok(_) => Ok(()),
             // Another split was first.
             Err(error) if error.is(Reason::AlreadyShardRoot) || error.is(Reason::WrongShard) => {

@@ -5,11 +5,11 @@
 
 use crate::ops::attrs::{effect, find_subject};
 use crate::ops::snapshots::create::{self, FrozenShards};
-use crate::ops::snapshots::schedules;
+use crate::ops::snapshots::{copies, holds, schedules};
 use crate::schema::command::Request;
 use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
-use crate::schema::snapshot_home::{DirSnapshot, RecordedCopy};
+use crate::schema::snapshot_home::DirSnapshot;
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_attached;
 use crate::state::snapshots::home;
@@ -20,7 +20,7 @@ use dfs_core::error::{AccessReason, Code, Invalid, Reason, Result};
 use dfs_core::limits::{
     SCHEDULE_EVERY_MS_MAX, SCHEDULE_EVERY_MS_MIN, SCHEDULE_KEEP_MAX, TEMPORARY_SNAPSHOT_TTL_MS,
 };
-use dfs_core::types::{CopyKind, Name, Precondition, SnapshotId, SnapshotOrigin, WallTime};
+use dfs_core::types::{Name, Precondition, SnapshotId, SnapshotOrigin};
 use dfs_proto::{Effect, OpOutput, OpResult, SnapshotOp, SnapshotStep};
 
 /// Runs the snapshot operation of a request, and rolls it back if it is rejected.
@@ -53,10 +53,43 @@ fn apply(
     frozen: FrozenShards<'_>,
 ) -> StepResult<OpOutput> {
     let dir = authorize(batch, caller, op)?;
-    let effect = if dir.inode() == batch.header().root {
-        apply_at_home(batch, caller, &op.step, frozen)?
-    } else {
-        apply_without_home(&op.step)?
+    let inode = dir.inode();
+    let is_home = inode == batch.header().root;
+    let effect = match &op.step {
+        SnapshotStep::RecordCopy { kind, as_of } => {
+            copies::record_copy(batch, caller, inode, *kind, *as_of)?
+        }
+        SnapshotStep::RecordFailure { kind, code } => {
+            copies::record_failure(batch, caller, inode, *kind, *code)?
+        }
+        step if !is_home => return reject(reason_without_home(step)),
+        SnapshotStep::Create {
+            name,
+            origin,
+            temporary,
+        } => {
+            create::ensure_below_limit(batch, caller)?;
+            let name = name.as_ref();
+            Effect::Snapshot(create::create(
+                batch, caller, name, *origin, *temporary, frozen,
+            )?)
+        }
+        SnapshotStep::Renew { id } => renew(batch, caller, *id)?,
+        SnapshotStep::Remove { name, id, force } => remove(batch, caller, name, *id, *force)?,
+        SnapshotStep::Retire { id } => retire(batch, caller, *id)?,
+        SnapshotStep::Hold { id, holder } => {
+            find_own(batch, caller, *id)?;
+            holds::hold(batch, caller, *id, *holder)?
+        }
+        SnapshotStep::Release { id, holder } => holds::release(batch, caller, *id, *holder)?,
+        SnapshotStep::SetSchedule { every_ms, keep } => {
+            schedules::set(batch, caller, *every_ms, *keep)?;
+            Effect::Changed
+        }
+        SnapshotStep::RemoveSchedule { every_ms } => {
+            schedules::remove(batch, caller, *every_ms)?;
+            Effect::Changed
+        }
     };
     Ok(dir.output(effect))
 }
@@ -76,7 +109,10 @@ pub(crate) fn authorize(
     }
     let is_removal = matches!(
         op.step,
-        SnapshotStep::Remove { .. } | SnapshotStep::RemoveSchedule { .. }
+        SnapshotStep::Remove { .. }
+            | SnapshotStep::RemoveSchedule { .. }
+            | SnapshotStep::Retire { .. }
+            | SnapshotStep::Release { .. }
     );
     let ceiling = Reason::Access(AccessReason::SnapshotsForbidden);
     let verdict = permission::authorize(
@@ -113,52 +149,32 @@ fn validate(step: &SnapshotStep) -> StepResult<()> {
     }
 }
 
-/// Applies a step to a directory that is not a shard's root, and so has no snapshots.
-fn apply_without_home(step: &SnapshotStep) -> StepResult<Effect> {
+/// Returns why a directory that is not a shard's root, and so has no snapshots, rejects a step.
+fn reason_without_home(step: &SnapshotStep) -> Reason {
     match step {
         SnapshotStep::Create { .. } | SnapshotStep::SetSchedule { .. } => {
-            reject(Reason::PreparationOutdated)
+            Reason::PreparationOutdated
         }
-        SnapshotStep::Renew { .. } | SnapshotStep::Remove { .. } => reject(Reason::NoSuchSnapshot),
-        SnapshotStep::RemoveSchedule { .. } => reject(Reason::NoSuchSchedule),
-        SnapshotStep::RecordCopy { .. } => Ok(Effect::Unchanged),
+        SnapshotStep::RemoveSchedule { .. } => Reason::NoSuchSchedule,
+        _ => Reason::NoSuchSnapshot,
     }
 }
 
-fn apply_at_home(
-    batch: &mut WriteBatch<'_>,
+/// Returns a snapshot that the caller may change.
+fn find_own(
+    batch: &WriteBatch<'_>,
     caller: &Caller<'_>,
-    step: &SnapshotStep,
-    frozen: FrozenShards<'_>,
-) -> StepResult<Effect> {
-    match step {
-        SnapshotStep::Create {
-            name,
-            origin,
-            temporary,
-        } => {
-            create::ensure_below_limit(batch, caller)?;
-            create::create(batch, caller, name.as_ref(), *origin, *temporary, frozen)
-                .map(Effect::Snapshot)
-        }
-        SnapshotStep::Renew { id } => renew(batch, caller, *id),
-        SnapshotStep::Remove { name, id, force } => remove(batch, caller, name, *id, *force),
-        SnapshotStep::SetSchedule { every_ms, keep } => {
-            schedules::set(batch, caller, *every_ms, *keep).map(|()| Effect::Changed)
-        }
-        SnapshotStep::RemoveSchedule { every_ms } => {
-            schedules::remove(batch, caller, *every_ms).map(|()| Effect::Changed)
-        }
-        SnapshotStep::RecordCopy { kind, as_of } => record_copy(batch, caller, *kind, *as_of),
-    }
+    id: SnapshotId,
+) -> StepResult<(Name, DirSnapshot)> {
+    let mut all = home::by_name(batch)?.into_iter();
+    let found = all.find(|(_, it)| it.attrs.id == id);
+    let (name, snapshot) = found.ok_or(Reason::NoSuchSnapshot)?;
+    ensure_may_change(caller, &snapshot)?;
+    Ok((name, snapshot))
 }
 
 fn renew(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, id: SnapshotId) -> StepResult<Effect> {
-    let found = home::by_name(batch)?
-        .into_iter()
-        .find(|(_, it)| it.attrs.id == id);
-    let (name, mut snapshot) = found.ok_or(Reason::NoSuchSnapshot)?;
-    ensure_may_change(caller, &snapshot)?;
+    let (name, mut snapshot) = find_own(batch, caller, id)?;
     let expires = batch.header().time.plus_ms(TEMPORARY_SNAPSHOT_TTL_MS);
     snapshot.expires = snapshot.expires.and(Some(expires));
     home::put(batch, &name, &snapshot);
@@ -178,7 +194,22 @@ fn remove(
     if snapshot.attrs.origin == SnapshotOrigin::Mirror && !force {
         return reject(Reason::MirrorBase);
     }
+    if !force && home::record(batch)?.is_held(snapshot.attrs.id, batch.header().time) {
+        return reject(Reason::SnapshotHeld);
+    }
     home::remove(batch, name, &snapshot)?;
+    Ok(Effect::Snapshot(snapshot.attrs))
+}
+
+fn retire(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, id: SnapshotId) -> StepResult<Effect> {
+    let (name, mut snapshot) = find_own(batch, caller, id)?;
+    let now = batch.header().time;
+    if home::record(batch)?.is_held(id, now) {
+        snapshot.expires = snapshot.expires.and(Some(now));
+        home::put(batch, &name, &snapshot);
+        return Ok(Effect::Unchanged);
+    }
+    home::remove(batch, &name, &snapshot)?;
     Ok(Effect::Snapshot(snapshot.attrs))
 }
 
@@ -187,31 +218,4 @@ fn ensure_may_change(caller: &Caller<'_>, snapshot: &DirSnapshot) -> StepResult<
         return reject(Reason::AdminsSnapshot);
     }
     Ok(())
-}
-
-fn record_copy(
-    batch: &mut WriteBatch<'_>,
-    caller: &Caller<'_>,
-    kind: CopyKind,
-    as_of: Option<WallTime>,
-) -> StepResult<Effect> {
-    let mut record = home::record(batch)?;
-    let old = record.copies.remove(&kind);
-    let by_admin = caller.user.admin;
-    if old.is_some_and(|old| old.by_admin) && !by_admin {
-        // The owner's own backup succeeds, but is not recorded.
-        return as_of.map_or(reject(Reason::AdminsSnapshot), |_| Ok(Effect::Unchanged));
-    }
-    let known = old
-        .filter(|old| old.by_admin == by_admin)
-        .map(|old| old.as_of);
-    // A time in the future would silence the alert until then.
-    let now = caller.wall.wall_time();
-    let new = as_of.map(|time| RecordedCopy {
-        as_of: time.max(known.unwrap_or(time)).min(now),
-        by_admin,
-    });
-    record.copies.extend(new.map(|copy| (kind, copy)));
-    home::put_record(batch, &record);
-    Ok(effect(new != old))
 }

@@ -117,16 +117,22 @@ pub(crate) fn run(
     let created = create::create(batch, &caller, None, origin, false, frozen)?.created;
     transactions::commit(batch, &run.frozen, None)?;
 
+    let info = &mut schedule.info;
+    info.last = Some(created);
+    // Names count seconds, so the next snapshot must be in a later one.
+    info.next = next_multiple(created, every_ms).max(next_multiple(created, 1_000));
+    info.error = None;
+
+    let schedule = &record.schedules[&every_ms];
     let mut own = home::by_age(batch)?;
     own.retain(|(_, snapshot)| schedule.owns(snapshot));
     let excess = own.len().saturating_sub(schedule.info.keep as usize);
     for (name, snapshot) in &own[..excess] {
-        home::remove(batch, name, snapshot)?;
+        // A later run removes it.
+        if !record.is_held(snapshot.attrs.id, batch.header().time) {
+            home::remove(batch, name, snapshot)?;
+        }
     }
-    schedule.info.last = Some(created);
-    // Names count seconds, so the next snapshot must be in a later one.
-    schedule.info.next = next_multiple(created, every_ms).max(next_multiple(created, 1_000));
-    schedule.info.error = None;
     home::put_record(batch, &record);
     Ok(())
 }

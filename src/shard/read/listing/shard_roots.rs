@@ -1,39 +1,47 @@
-//! Pure: lists the roots of the child shards below a directory, without walking the tree.
+//! Pure: lists the roots of the child shards and the monitored directories below a directory, without
+//! walking the tree.
 
 use crate::read::metered::Metered;
 use crate::read::paths::UserView;
 use crate::read::records::header;
 use crate::schema::keys;
-use crate::schema::reject::corrupt_record;
-use crate::state::junctions;
+use crate::schema::snapshots::MONITORED;
 use crate::state::permission::ancestors_of_root;
 use crate::state::snapshots::home;
 use crate::state::write_batch::WriteBatch;
+use crate::state::{junctions, resolve};
 use bytes::Bytes;
 use dfs_access::Action;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, GroupId};
+use dfs_core::types::{DfsPath, GroupId, Inode};
 use dfs_proto::{DirSnapshots, ShardRootsPage};
 
-/// Child shards that one page looks at. With the longest paths, the page has 1 MiB.
+/// Child shards and directories that one page looks at. With the longest paths, the page has 1 MiB.
 const SCANNED_SHARDS_MAX: usize = 256;
 
 impl UserView<'_> {
-    /// Returns the snapshots, schedules and recorded copies of a directory. Only a shard's root has any.
+    /// Returns the snapshots, schedules and recorded copies of a directory.
     ///
     /// # Errors
     /// As for a listing of the directory.
     pub fn dir_snapshots(&self, dir: &DfsPath) -> Result<DirSnapshots> {
         let listed = self.readable_dir(dir)?;
-        if listed.inode != header(self.view)?.root {
-            return Ok(DirSnapshots::default());
+        let is_root = listed.inode == header(self.view)?.root;
+        let copies = listed.record.listed_copies();
+        if !is_root && copies == DirSnapshots::default() {
+            return Ok(copies);
         }
         self.at(dir.as_str(), &listed.ancestors)
             .ensure(Action::List, listed.record.inherited().subject())?;
-        home::listing(self.view)
+        if is_root {
+            home::listing(self.view)
+        } else {
+            Ok(copies)
+        }
     }
 
-    /// Returns a page of the shard roots that the user would find by listing `top` recursively.
+    /// Returns a page of the shard roots, and then the monitored directories, that the user would find
+    /// by listing `top` recursively.
     ///
     /// # Errors
     /// Those of a listing of `top`.
@@ -42,25 +50,49 @@ impl UserView<'_> {
         let metered = Metered::new(self.view);
         let mut batch = WriteBatch::new(&metered)?;
         let table = keys::table(keys::CHILD_SHARDS);
-        let from = from.filter(|key| key.starts_with(&table)).unwrap_or(&table);
-        let rows = batch.collect(&table, from, SCANNED_SHARDS_MAX + 1)?;
-        let mut roots = Vec::new();
+        let from = from.unwrap_or(&table);
+        let limit = SCANNED_SHARDS_MAX + 1;
+        let mut rows = Vec::new();
+        if !from.starts_with(&MONITORED) {
+            let from = Some(from).filter(|key| key.starts_with(&table));
+            rows = batch.collect(&table, from.unwrap_or(&table), limit)?;
+        }
+        let from = Some(&from[..]).filter(|key| key.starts_with(&MONITORED));
+        rows.extend(batch.collect(&MONITORED, from.unwrap_or(&[]), limit - rows.len())?);
+        let mut page = ShardRootsPage::default();
         for (scanned, (key, _)) in rows.into_iter().enumerate() {
             if scanned == SCANNED_SHARDS_MAX || metered.is_spent() || self.is_spent() {
-                let next = Some(key);
-                return Ok(ShardRootsPage { roots, next });
+                page.next = Some(key);
+                break;
             }
-            let shard = keys::number_at(&key, 1).map(GroupId);
-            let shard = shard.ok_or_else(|| corrupt_record("a child shard's key is too short"))?;
-            let link = junctions::link_of(&mut batch, shard)?;
-            let Some(link) = link.filter(|it| it.range_step().is_none()) else {
-                continue;
-            };
-            let root = DfsPath::parse(&link.prefix())?;
-            if self.may_list_from(top, &root, &ancestors_of_root(Some(&link)))? {
-                roots.push(root);
+            let (_, number) = keys::split_last_number(&key)?;
+            if key.starts_with(&table) {
+                page.roots
+                    .extend(self.visible_root(&mut batch, top, GroupId(number))?);
+            } else if let Some(dir) = resolve::live_dir(&mut batch, Inode(number))? {
+                let path = DfsPath::parse(&format!("{}/{}", batch.prefix()?, dir.path))?;
+                if self.may_list_from(top, &path, &dir.ancestors)? {
+                    page.monitored
+                        .push((path, batch.dir(dir.inode)?.listed_copies()));
+                }
             }
         }
-        Ok(ShardRootsPage { roots, next: None })
+        Ok(page)
+    }
+
+    /// Returns the root of a child shard, if the user would find it by listing `top`.
+    fn visible_root(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        top: &DfsPath,
+        shard: GroupId,
+    ) -> Result<Option<DfsPath>> {
+        let link = junctions::link_of(batch, shard)?;
+        let Some(link) = link.filter(|it| it.range_step().is_none()) else {
+            return Ok(None);
+        };
+        let root = DfsPath::parse(&link.prefix())?;
+        let is_visible = self.may_list_from(top, &root, &ancestors_of_root(Some(&link)))?;
+        Ok(is_visible.then_some(root))
     }
 }

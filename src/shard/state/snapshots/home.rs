@@ -1,5 +1,5 @@
 //! Pure: the table of a home shard: the snapshots of its root directory by name, its schedules, and
-//! the times of its last backup and mirror.
+//! the holds on its snapshots.
 //!
 //! All functions fail only with `corrupt`, for a corrupt record.
 
@@ -7,11 +7,12 @@ use crate::schema::keys;
 use crate::schema::records::{decode, encode};
 use crate::schema::reject::corrupt_record;
 use crate::schema::snapshot_home::{DirSnapshot, HomeRecord};
+use crate::state::resolve;
 use crate::state::snapshots::table;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::Name;
+use dfs_core::types::{DfsPath, Inode, Name};
 use dfs_proto::{DirSnapshots, SnapshotInfo};
 use dfs_store::KeyspaceRead;
 
@@ -49,27 +50,45 @@ pub fn by_age(view: &dyn KeyspaceRead) -> Result<Vec<(Name, DirSnapshot)>> {
     Ok(all)
 }
 
-/// Returns the schedules and recorded copies of the shard's root.
+/// Returns the schedules and holds of the shard's root.
 pub fn record(view: &dyn KeyspaceRead) -> Result<HomeRecord> {
     let row = view.get(RECORD_KEY)?;
     row.map_or(Ok(HomeRecord::default()), |row| decode(&row))
 }
 
-/// Returns the entire table as clients get it, without checking any permission.
+/// Returns what clients get about the shard's root, without checking any permission.
 pub fn listing(view: &dyn KeyspaceRead) -> Result<DirSnapshots> {
-    let record = record(view)?;
+    let batch = &mut WriteBatch::new(view)?;
+    // The root of a name range is only a copy.
+    if batch.header().names.is_some() {
+        return Ok(DirSnapshots::default());
+    }
     let snapshots = by_age(view)?.into_iter();
-    let copies = record.copies.into_iter();
+    let schedules = record(view)?.schedules.into_values();
     Ok(DirSnapshots {
         snapshots: snapshots
             .map(|(name, DirSnapshot { attrs, .. })| SnapshotInfo { name, attrs })
             .collect(),
-        schedules: record.schedules.into_values().map(|it| it.info).collect(),
-        copies: copies.map(|(kind, copy)| (kind, copy.as_of)).collect(),
+        schedules: schedules.map(|it| it.info).collect(),
+        ..batch.dir(batch.header().root)?.listed_copies()
     })
 }
 
-/// Returns whether the shard's root has a snapshot or a schedule, and so must not be removed.
+/// Returns the same for the other directories that have a recorded copy, and are not in the trash.
+pub fn monitored(view: &dyn KeyspaceRead) -> Result<Vec<(DfsPath, DirSnapshots)>> {
+    let batch = &mut WriteBatch::new(view)?;
+    let mut found = Vec::new();
+    for inode in batch.monitored_dirs(Inode(0), usize::MAX)? {
+        if let Some(dir) = resolve::live_dir(batch, inode)? {
+            let path = DfsPath::parse(&format!("{}/{}", batch.prefix()?, dir.path))?;
+            found.push((path, batch.dir(inode)?.listed_copies()));
+        }
+    }
+    Ok(found)
+}
+
+/// Returns whether the shard's root has a snapshot or a schedule, and so must be neither removed
+/// nor merged.
 pub fn is_protected(view: &dyn KeyspaceRead) -> Result<bool> {
     let mut has_snapshot = false;
     view.scan(NAMES_PREFIX, Some(RECORD_KEY), &mut |_, _| {
@@ -77,11 +96,6 @@ pub fn is_protected(view: &dyn KeyspaceRead) -> Result<bool> {
         Ok(false)
     })?;
     Ok(has_snapshot || !record(view)?.schedules.is_empty())
-}
-
-/// Returns whether the table has any row. A merge would lose it.
-pub fn is_home(view: &dyn KeyspaceRead) -> Result<bool> {
-    Ok(view.get(RECORD_KEY)?.is_some() || is_protected(view)?)
 }
 
 /// Stores a snapshot, for which the shard must have a snapshot row.
@@ -101,7 +115,7 @@ pub(crate) fn remove(
     table::remove(batch, &row)
 }
 
-/// Stores the schedules and recorded copies.
+/// Stores the schedules and holds.
 pub(crate) fn put_record(batch: &mut WriteBatch<'_>, record: &HomeRecord) {
     let key = Bytes::from_static(RECORD_KEY);
     if *record == HomeRecord::default() {

@@ -4,6 +4,7 @@ use crate::schema::keys;
 use crate::schema::quotas::index_key;
 use crate::schema::records::{DirRecord, Newest, Reach, decode};
 use crate::schema::reject::{WALK_MAX, corrupt_record, unreachable_dir};
+use crate::schema::snapshots::{MONITORED, monitored_key};
 use crate::schema::versioning::VersionStats;
 use crate::state::dir_delta::{DirDelta, hash_without_documents};
 use crate::state::write_batch::cached::{AncestorChain, CachedDir, DirUndo, WalkUndo, rule_bytes};
@@ -11,6 +12,7 @@ use crate::state::write_batch::meter::ITEM_COST;
 use crate::state::write_batch::{Undo, WriteBatch};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
+use dfs_core::limits::MONITORED_DIRS_MAX;
 use dfs_core::types::{Inode, RecursiveStats, ShardTime, Timestamp};
 use std::collections::hash_map::Entry::{Occupied, Vacant};
 
@@ -72,24 +74,37 @@ impl WriteBatch<'_> {
     pub(crate) fn set_dir(&mut self, inode: Inode, record: Option<DirRecord>) -> Result<u64> {
         let is_dropped = record.is_none();
         let is_indexed = record.as_ref().is_some_and(|dir| dir.is_indexed(inode));
+        let is_monitored = record.as_ref().is_some_and(|dir| dir.is_monitored(inode));
         let new = CachedDir::new(inode, record, true);
         self.rule_bytes += new.rule_bytes;
         let hash = new.attrs_hash;
         let before = std::mem::replace(self.for_change(inode, self.newest_snapshot())?, new);
         let delta = hash.wrapping_sub(before.attrs_hash);
-        if is_indexed
-            != before
-                .record
-                .as_ref()
-                .is_some_and(|dir| dir.is_indexed(inode))
-        {
+        let old = before.record.as_ref();
+        if is_indexed != old.is_some_and(|dir| dir.is_indexed(inode)) {
             self.stage(index_key(inode), is_indexed.then(Bytes::new));
+        }
+        if is_monitored != old.is_some_and(|dir| dir.is_monitored(inode)) {
+            self.stage(monitored_key(inode), is_monitored.then(Bytes::new));
         }
         self.push_undo(Undo::Dir(DirUndo::Replaced(inode, Box::new(before))));
         if is_dropped {
             self.retain_dir(inode)?;
         }
         Ok(delta)
+    }
+
+    /// Returns up to `limit` directories of the index of monitored ones, from this inode on. They
+    /// may be in the trash.
+    pub(crate) fn monitored_dirs(&self, from: Inode, limit: usize) -> Result<Vec<Inode>> {
+        let rows = self.collect(&MONITORED, &monitored_key(from), limit)?;
+        let inode = |key: &Bytes| Ok(Inode(keys::split_last_number(key)?.1));
+        rows.iter().map(|(key, _)| inode(key)).collect()
+    }
+
+    /// Returns whether an ordinary user may add a monitored directory.
+    pub(crate) fn may_monitor_more(&self) -> Result<bool> {
+        Ok(self.monitored_dirs(Inode(0), MONITORED_DIRS_MAX)?.len() < MONITORED_DIRS_MAX)
     }
 
     /// Raises a directory's version, and sets its mtime and ctime if `modified` is given. Returns

@@ -3,9 +3,10 @@
 use super::{golden, golden_variants};
 use crate::schema::cross_shard::Participant;
 use crate::schema::snapshot_home::{
-    DirSnapshot, HomeRecord, PendingSnapshot, RecordedCopy, Schedule, ScheduledRun, SnapshotFreeze,
+    DirSnapshot, Hold, HomeRecord, PendingSnapshot, Schedule, ScheduledRun, SnapshotFreeze,
     SnapshotTask, SnapshotTotals,
 };
+use crate::schema::snapshots::{RecordedCopies, RecordedCopy};
 use crate::schema::snapshots::{SnapshotParent, SnapshotRow};
 use crate::schema::steps::TxnStep;
 use crate::schema::txn_record::Transaction;
@@ -108,13 +109,21 @@ fn home_record_encoding_is_stable() {
         extensions: Extensions::default(),
     };
     let copy = RecordedCopy {
-        as_of: WallTime(6),
+        as_of: Some(WallTime(6)),
+        failure: None,
         by_admin: true,
     };
     let record = HomeRecord {
         schedules: [(1, schedule)].into(),
-        copies: [(CopyKind::Mirror, copy)].into(),
+        holds: vec![Hold {
+            snapshot: SnapshotId(1),
+            holder: 2,
+            by_admin: true,
+            expires: ShardTime(3),
+        }],
         extensions: Extensions::default(),
     };
-    golden("snapshot-home", &(snapshot, record));
+    let mut copies = Extensions::default();
+    copies.set(&RecordedCopies([(CopyKind::Mirror, copy)].into()));
+    golden("snapshot-home", &(snapshot, record, copies));
 }

@@ -45,8 +45,16 @@ fn the_encoding_of_listings_is_stable() {
             }],
             schedules: vec![schedule],
             copies: vec![(CopyKind::Mirror, WallTime(6))],
+            failures: vec![(
+                CopyKind::Backup,
+                dfs_proto::CopyFailure {
+                    at: WallTime(7),
+                    code: dfs_core::error::Code::Partial,
+                },
+            )],
         }),
         ClientResponse::ShardRoots(ShardRootsPage {
+            monitored: vec![(path("/d/m"), DirSnapshots::default())],
             roots: vec![path("/d")],
             next: Some("f".into()),
         }),

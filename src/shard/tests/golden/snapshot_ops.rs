@@ -68,6 +68,19 @@ fn snapshot_operation_encoding_is_stable() {
             kind: CopyKind::Backup,
             as_of: Some(WallTime(7)),
         },
+        SnapshotStep::RecordFailure {
+            kind: CopyKind::Mirror,
+            code: dfs_core::error::Code::Partial,
+        },
+        SnapshotStep::Hold {
+            id: SnapshotId(8),
+            holder: 9,
+        },
+        SnapshotStep::Release {
+            id: SnapshotId(8),
+            holder: 9,
+        },
+        SnapshotStep::Retire { id: SnapshotId(8) },
     ];
     golden_variants("snapshot-ops", steps);
     let origins = vec![

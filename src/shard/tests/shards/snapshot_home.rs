@@ -12,7 +12,10 @@ use crate::testing::{
 use crate::tests::shards::coordinator::Pending;
 use crate::tests::shards::shard_set::{FIRST, ShardSet};
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::limits::{SCHEDULES_MAX, SNAPSHOTS_MAX, TEMPORARY_SNAPSHOT_TTL_MS};
+use dfs_core::limits::{
+    SCHEDULES_MAX, SNAPSHOT_HOLD_TTL_MS, SNAPSHOT_HOLDS_MAX, SNAPSHOTS_MAX,
+    TEMPORARY_SNAPSHOT_TTL_MS,
+};
 use dfs_core::types::Precondition::Absent;
 use dfs_core::types::{CopyKind, GroupId, Name, Replacement, SnapshotId, SnapshotOrigin, WallTime};
 use dfs_proto::{DirSnapshots, Op, Removal, SnapshotStep};
@@ -211,7 +214,7 @@ fn a_split_copies_the_rows_and_rejects_older_ids() {
         snapshots::rows(&set.state(child)),
         snapshots::rows(&set.state(set.at("/h")))
     );
-    assert_eq!(home::is_home(&set.state(child)), Ok(false));
+    assert_eq!(home::is_protected(&set.state(child)), Ok(false));
 }
 
 #[test]
@@ -382,7 +385,6 @@ fn a_temporary_snapshot_expires_a_day_after_its_renewal_but_its_record_of_a_copy
     }
     set.op(remove_snapshot("/h", "s"));
     assert_eq!(listing(&set).copies, [(kind, created)]);
-    assert_eq!(set.merge("/h"), Err(Reason::HasSnapshots.into()));
     set.client.user = admin();
     set.op(record(Some(WallTime(7))));
     set.client.user = ann();
@@ -390,8 +392,58 @@ fn a_temporary_snapshot_expires_a_day_after_its_renewal_but_its_record_of_a_copy
     assert_eq!(rejection(&mut set, record(None)), Reason::AdminsSnapshot);
     assert_eq!(listing(&set).copies, [(kind, WallTime(7))]);
     set.client.user = admin();
-    set.op(record(None));
     set.merge("/h").unwrap();
+    let monitored = home::monitored(&set.state(FIRST)).unwrap();
+    assert_eq!(monitored[0].0.as_str(), "/h");
+    assert_eq!(monitored[0].1.copies, [(kind, WallTime(7))]);
+    set.op(record(None));
+    assert_eq!(home::monitored(&set.state(FIRST)), Ok(Vec::new()));
+}
+
+#[test]
+fn a_schedule_leaves_a_held_snapshot_until_the_hold_expires() {
+    let mut set = ShardSet::with(&[], &["/h"]);
+    set.op(schedule(MINUTE_MS, 1));
+    run_schedule(&mut set, 1);
+    let first = listing(&set).snapshots.remove(0);
+    let id = first.attrs.id;
+    let hold = |holder| snapshot_op("/h", SnapshotStep::Hold { id, holder });
+    for holder in 0..SNAPSHOT_HOLDS_MAX as u64 {
+        set.op(hold(holder));
+    }
+    assert_eq!(rejection(&mut set, hold(u64::MAX)), Reason::TooManyHolds);
+    // A renewal is no further hold.
+    set.op(hold(0));
+    set.op(snapshot_op("/h", SnapshotStep::Retire { id }));
+    let removal = remove_snapshot("/h", first.name.as_str());
+    assert_eq!(rejection(&mut set, removal), Reason::SnapshotHeld);
+    set.client.user = bob();
+    assert_eq!(rejection(&mut set, hold(0)), Reason::OnlyOwnerSnapshots);
+    for _ in 0..2 {
+        run_schedule(&mut set, 1);
+        assert_eq!(names(&set).len(), 2);
+        assert_eq!(listing(&set).snapshots[0], first);
+    }
+    set.client.time += SNAPSHOT_HOLD_TTL_MS;
+    run_schedule(&mut set, 1);
+    assert_eq!(names(&set).len(), 1);
+}
+
+#[test]
+fn a_retired_temporary_snapshot_ends_with_a_hold_that_its_owner_cannot_release() {
+    let mut set = ShardSet::with(&[], &["/h"]);
+    set.op(create_as(SnapshotOrigin::Backup, true));
+    let id = listing(&set).snapshots[0].attrs.id;
+    set.client.user = admin();
+    set.op(snapshot_op("/h", SnapshotStep::Hold { id, holder: 1 }));
+    set.client.user = ann();
+    set.op(snapshot_op("/h", SnapshotStep::Retire { id }));
+    for (user, left) in [(ann(), 1), (admin(), 0)] {
+        set.client.user = user;
+        set.op(snapshot_op("/h", SnapshotStep::Release { id, holder: 1 }));
+        run_task(&mut set, SnapshotTask::Expire).unwrap();
+        assert_eq!(names(&set).len(), left);
+    }
 }
 
 #[test]
