@@ -107,7 +107,8 @@ def main(root, backup, target, key_file=None):
         if backup == "latest" or name.startswith(f"backups/{backup}")
     ]
     require(manifests, "no such backup")
-    restore(repository, max(manifests, key=lambda manifest: manifest["created"])["root"], Path(target))
+    newest = max(manifests, key=lambda it: (it.get("snapshot_created", it["created"]), it["created"]))
+    restore(repository, newest["root"], Path(target))
 
 
 if __name__ == "__main__":

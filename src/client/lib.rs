@@ -186,6 +186,7 @@ pub use mirror::{MirrorOptions, MirrorReport};
 pub use object::{KeyPage, MultipartRef};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use rpc::mutate::op_status_hint;
+pub use snapshot::by_time::{PastPath, PathHistory};
 pub use snapshot::diff::{ApplyOptions, RollbackReport};
 pub use snapshot::diff::{ChangeKind, SnapshotChange, SnapshotDiff};
 pub use snapshot::manage::SnapshotReport;

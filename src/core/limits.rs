@@ -281,6 +281,8 @@ pub const SCHEDULE_EVERY_MS_MIN: u64 = 1_000;
 pub const SCHEDULE_EVERY_MS_MAX: u64 = 3_650 * 24 * 3_600_000;
 /// A temporary snapshot expires this long after its last renewal, so a killed backup frees its space.
 pub const TEMPORARY_SNAPSHOT_TTL_MS: u64 = 24 * 3_600_000;
+/// A schedule is overdue this long after its time. That covers an election and several retries.
+pub const SCHEDULE_OVERDUE_MS: u64 = 60_000;
 /// A hold ends this long after its last renewal, so a killed reader delays a schedule only briefly.
 pub const SNAPSHOT_HOLD_TTL_MS: u64 = 15 * 60_000;
 /// Holds on the snapshots of a directory, of its owner and of administrators each. It bounds the

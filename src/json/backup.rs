@@ -49,6 +49,29 @@ pub struct BackupJson {
     pub bytes: u64,
     /// The number of entries that could not be read.
     pub failed: u64,
+    /// The first thousand of them.
+    pub failures: Vec<BackupFailureJson>,
+    /// The patterns of the names that were left out.
+    pub excludes: Vec<String>,
+    pub user: String,
+    /// When the snapshot was taken that the backup has read.
+    #[serde(serialize_with = "time")]
+    pub as_of: WallTime,
+}
+
+/// An entry that a backup lacks.
+#[derive(Serialize)]
+pub struct BackupFailureJson {
+    pub path: String,
+    pub message: String,
+}
+
+/// The fields that a restore adds to its result to name its backup.
+#[derive(Serialize)]
+pub struct ChosenBackupJson {
+    pub backup: String,
+    #[serde(serialize_with = "time")]
+    pub as_of: WallTime,
 }
 
 /// The result of `dfs backup create`.
@@ -72,12 +95,11 @@ pub struct BackupsJson<'a> {
     pub backups: Vec<BackupJson>,
 }
 
-/// A directory of a backup.
+/// The fields that follow the `entries` of a directory of a backup, which are streamed.
 #[derive(Serialize)]
-pub struct BackupListingJson {
+pub struct BackupListingJson<'a> {
     pub backup: String,
-    pub path: DfsPath,
-    pub entries: Vec<BackupEntryJson>,
+    pub path: &'a DfsPath,
 }
 
 /// A file or directory in a backup.

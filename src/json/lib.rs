@@ -60,7 +60,9 @@ pub use event::{EventJson, Revision, RevisionJson};
 pub use listing::{FindCountJson, FindPageJson, FindTrailer};
 pub use listing::{ListingJson, NotModifiedJson, Trailer, TrashJson, VersionsJson, version_state};
 pub use lock::{ListedLockJson, LockJson, LocksJson, ShownLock, Unlocked, lock_scopes, locks_on};
-pub use snapshot::{ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson};
+pub use snapshot::{
+    ChosenSnapshotJson, ProtectionJson, ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson,
+};
 pub use timestamp::{Time, time};
 pub use transfer::{GetJson, ImportJson, SyncChangeJson, SyncJson, TreeJson};
 pub use values::text;

@@ -1,12 +1,19 @@
-//! Pure: the JSON forms of snapshots and their schedules.
+//! Pure: the JSON forms of snapshots, their schedules, and the recorded backups and mirrors.
 
+use crate::error::ErrorJson;
 use crate::timestamp::Time;
 use dfs_client::AccountNames;
-use dfs_core::limits::SNAPSHOTS_NAME;
-use dfs_core::types::DfsPath;
-use dfs_proto::{ScheduleInfo, SnapshotInfo};
+use dfs_core::error::Error;
+use dfs_core::limits::{SCHEDULE_OVERDUE_MS, SNAPSHOTS_NAME};
+use dfs_core::types::{CopyKind, DfsPath, WallTime};
+use dfs_proto::{DirSnapshots, ScheduleInfo, SnapshotInfo};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
+
+/// The ages at which a backup and a mirror are overdue, as in `packaging/monitoring/alerts.yml`.
+const BACKUP_OVERDUE_MS: u64 = 2 * 24 * 3_600_000;
+const MIRROR_OVERDUE_MS: u64 = 3_600_000;
 
 /// A snapshot of a directory.
 #[derive(Serialize, ToSchema)]
@@ -98,4 +105,94 @@ impl<'a> ScheduleJson<'a> {
 #[schema(as = Schedules)]
 pub struct SchedulesJson<'a> {
     pub schedules: Vec<ScheduleJson<'a>>,
+}
+
+/// The fields that a read with `--at` adds to its result to name its snapshot.
+#[derive(Serialize)]
+pub struct ChosenSnapshotJson<'a> {
+    /// `DIR/.snap/NAME`.
+    pub snapshot: &'a DfsPath,
+    #[serde(serialize_with = "crate::timestamp::time")]
+    pub as_of: WallTime,
+}
+
+/// The snapshot schedules, backups and mirrors of a tree.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Protection)]
+pub struct ProtectionJson<'a> {
+    /// Sorted by path.
+    jobs: Vec<ProtectionJobJson<'a>>,
+    /// The shards that did not respond. Their jobs, and those below them, are missing.
+    errors: Vec<ErrorJson<'a>>,
+}
+
+/// One schedule, or the backups or the mirrors of one directory.
+#[derive(Serialize, ToSchema)]
+#[schema(as = ProtectionJob)]
+pub struct ProtectionJobJson<'a> {
+    #[schema(value_type = String)]
+    path: &'a DfsPath,
+    /// `schedule`, `backup` or `mirror`.
+    kind: &'static str,
+    /// The interval of a schedule; otherwise null.
+    every_ms: Option<u64>,
+    /// The time of the newest snapshot that it has created, or copied completely; null if there is none.
+    last: Option<String>,
+    /// The age of that snapshot.
+    age_ms: Option<u64>,
+    /// A schedule is a minute late, a backup is two days old, or a mirror one hour.
+    overdue: bool,
+    /// Null unless its latest run has failed: the message for a schedule, and otherwise the error's code.
+    error: Option<&'a str>,
+    /// When that backup or mirror failed.
+    failed: Option<String>,
+}
+
+impl<'a> ProtectionJson<'a> {
+    pub fn new(
+        dirs: &'a BTreeMap<DfsPath, DirSnapshots>,
+        errors: &'a [Error],
+        now: WallTime,
+    ) -> Self {
+        let age_ms = |time: WallTime| now.0.saturating_sub(time.0).max(0).unsigned_abs();
+        let text = |time| Time::exact(time).to_string();
+        let mut jobs = Vec::new();
+        for (path, listing) in dirs {
+            jobs.extend(listing.schedules.iter().map(|schedule| ProtectionJobJson {
+                path,
+                kind: "schedule",
+                every_ms: Some(schedule.every_ms),
+                last: schedule.last.map(text),
+                age_ms: schedule.last.map(age_ms),
+                overdue: age_ms(schedule.next) > SCHEDULE_OVERDUE_MS,
+                error: schedule.error.as_deref(),
+                failed: None,
+            }));
+            for (kind, overdue_ms) in [
+                (CopyKind::Backup, BACKUP_OVERDUE_MS),
+                (CopyKind::Mirror, MIRROR_OVERDUE_MS),
+            ] {
+                let last = listing.copies.iter().find(|it| it.0 == kind).map(|it| it.1);
+                let failure = listing
+                    .failures
+                    .iter()
+                    .find(|it| it.0 == kind)
+                    .map(|it| it.1);
+                if last.is_some() || failure.is_some() {
+                    jobs.push(ProtectionJobJson {
+                        path,
+                        kind: kind.as_str(),
+                        every_ms: None,
+                        last: last.map(text),
+                        age_ms: last.map(age_ms),
+                        overdue: last.is_some_and(|time| age_ms(time) > overdue_ms),
+                        error: failure.map(|it| it.code.name()),
+                        failed: failure.map(|it| text(it.at)),
+                    });
+                }
+            }
+        }
+        let errors = errors.iter().map(ErrorJson::new).collect();
+        ProtectionJson { jobs, errors }
+    }
 }

@@ -2,7 +2,7 @@
 
 use dfs_client::AccountNames;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ETag, FileVersion, Gid, ReadLevel, Uid};
+use dfs_core::types::{ETag, FileVersion, Gid, ReadLevel, Uid, WallTime};
 use dfs_proto::Removal;
 use serde::Serializer;
 
@@ -11,6 +11,32 @@ pub use dfs_core::config::units::{parse_duration, parse_mode, parse_size};
 /// Parses a duration into milliseconds.
 pub fn parse_ms(text: &str) -> Result<u64> {
     Ok(u64::try_from(parse_duration(text)?.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Parses a date with a time and an offset.
+pub(crate) fn parse_time(text: &str) -> Result<WallTime> {
+    let time: jiff::Timestamp = text.parse().map_err(|_| {
+        Error::usage("bad time (not a date with a time and an offset)")
+            .hint("write it as 2040-01-31T12:00:00Z or 2040-01-31T13:00:00+01:00")
+    })?;
+    Ok(WallTime(time.as_millisecond()))
+}
+
+/// Parses a time, or a duration before `now`. A time without a fraction stands for the end of its
+/// second, so that it includes what a listing shows with that time.
+///
+/// # Errors
+/// `usage` if it is neither.
+pub fn parse_past_time(text: &str, now: WallTime) -> Result<WallTime> {
+    if let Ok(time) = parse_time(text) {
+        let rest_ms = if text.contains(['.', ',']) { 0 } else { 999 };
+        return Ok(WallTime(time.0 + rest_ms));
+    }
+    let ago_ms = parse_ms(text).map_err(|_| {
+        Error::usage("bad time (neither a date with a time and an offset, nor a duration)")
+            .hint("write it as 2027-01-31T12:00:00Z, as 2027-01-31T13:00:00+01:00, or as 2h for two hours ago")
+    })?;
+    Ok(WallTime(now.0.saturating_sub_unsigned(ago_ms)))
 }
 
 /// Parses an ETag.

@@ -4,13 +4,13 @@ use crate::accounts::read_accounts;
 use crate::create::directory::{ChangedDir, store_dir};
 use crate::create::entry::is_unchanged;
 use crate::create::run::{BackupEvent, BackupRun};
-use crate::create::source::SourceSnapshot;
+use crate::create::source::{SourceSnapshot, monitored_dir};
 use crate::format::{BackupEntry, BackupFailure, FAILURES_MAX, Hex, Manifest};
 use crate::repository::{Backup, BackupSession, Repository};
-use dfs_client::{Accounts, Client, Excludes, Progress};
+use dfs_client::{Accounts, Client, EntryInfo, Excludes, Progress};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{CHUNK_BYTES_DEFAULT, MIB};
-use dfs_core::types::{DfsPath, Kind, Name, ReadLevel};
+use dfs_core::types::{CopyKind, DfsPath, Kind, Name, ReadLevel};
 use dfs_env::Env;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -75,6 +75,30 @@ pub fn create_backup<'a>(
     stop: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, Result<CreateReport>> {
     Box::pin(async move {
+        let result = run_backup(client, repository, options, progress, stop).await;
+        let failure = match &result {
+            Ok(report) => (report.backup.manifest.failed > 0).then_some(Code::Partial),
+            Err(error) if matches!(error.code, Code::Interrupted | Code::Usage) => None,
+            Err(error) => Some(error.code),
+        };
+        if let Some((dir, code)) = monitored_dir(&options.path).zip(failure) {
+            client
+                .snapshots()
+                .record_failure(&dir, CopyKind::Backup, code)
+                .await;
+        }
+        result
+    })
+}
+
+fn run_backup<'a>(
+    client: &'a Client,
+    repository: &'a Repository,
+    options: &'a CreateOptions,
+    progress: &'a dyn Progress,
+    stop: BoxFuture<'a, ()>,
+) -> BoxFuture<'a, Result<CreateReport>> {
+    Box::pin(async move {
         let env = repository.env();
         // A wrong key or location fails before the snapshot splits and freezes the directory.
         repository.exists().await?;
@@ -91,7 +115,7 @@ pub fn create_backup<'a>(
         // Any reader may back up a snapshot, but only its owner's backups count for the metric.
         if let Ok(report) = &mut result
             && report.backup.manifest.failed == 0
-            && creator.source.is_entire()
+            && monitored_dir(&options.path).is_some()
             && let Err(error) = creator.source.record_backup(client).await
             && error.code != Code::Denied
         {
@@ -139,6 +163,8 @@ impl Creator<'_> {
         };
         if self.source.is_entire() {
             self.progress.expect(0, self.source.info.attrs.bytes);
+        } else if let EntryInfo::Dir(dir) = &root.info {
+            self.progress.expect(0, dir.stats.bytes);
         }
         let fetched_bytes = self.store_tree(session, root, &mut manifest).await?;
         self.source.ensure_same(self.client).await?;
@@ -168,6 +194,8 @@ impl Creator<'_> {
             cluster: Hex(hello.cluster.0),
             path: self.source.live_path.clone(),
             created: self.env.clock.wall(),
+            snapshot_created: Some(self.source.info.attrs.created),
+            by_admin: hello.admin,
             user: hello.user.1,
             excludes: self.options.excludes.clone(),
             root: BackupEntry::new(Name::parse("root")?, Kind::Dir),

@@ -1,6 +1,6 @@
-//! The snapshot that a backup reads: an existing one, or a temporary one of its own.
+//! The snapshot that a backup reads: an existing one, which it holds, or a temporary one of its own.
 
-use dfs_client::{Client, OpIds, SnapshotInfo, TemporarySnapshot};
+use dfs_client::{Client, OpIds, SnapshotHold, SnapshotInfo, TemporarySnapshot};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{CopyKind, DfsPath, Name, SnapshotOrigin};
 use dfs_env::Env;
@@ -13,7 +13,22 @@ pub(super) struct SourceSnapshot {
     pub(super) root: DfsPath,
     /// The same directory in the live tree.
     pub(super) live_path: DfsPath,
-    temporary: Option<TemporarySnapshot>,
+    lease: Lease,
+}
+
+/// What keeps the snapshot in existence.
+enum Lease {
+    Hold(SnapshotHold),
+    Temporary(TemporarySnapshot),
+}
+
+/// Returns the directory at which the result of a backup of `path` is recorded. A subdirectory of a
+/// snapshot has none, because it may be another directory by now.
+pub(super) fn monitored_dir(path: &DfsPath) -> Option<DfsPath> {
+    match path.split_snapshot() {
+        Some(parts) => parts.below.is_empty().then_some(parts.dir),
+        None => Some(path.clone()),
+    }
 }
 
 impl SourceSnapshot {
@@ -26,12 +41,14 @@ impl SourceSnapshot {
             let error = Error::usage("it lists snapshots, but is not one").at(path);
             return Err(error.hint("add the name of a snapshot"));
         };
+        let live_path = parts.live_path()?;
+        let hold = client.snapshots().hold(&parts.dir, name).await?;
         Ok(SourceSnapshot {
-            info: client.snapshots().get(&parts.dir, name).await?,
+            info: hold.info().clone(),
             root: path.clone(),
-            live_path: parts.live_path()?,
+            live_path,
             dir: parts.dir,
-            temporary: None,
+            lease: Lease::Hold(hold),
         })
     }
 
@@ -44,10 +61,7 @@ impl SourceSnapshot {
             env.rng.u64() >> 32
         );
         let name = Name::parse(&name)?;
-        let created = client
-            .snapshots()
-            .create_temporary(dir, Some(&name), origin)
-            .await;
+        let created = client.snapshots().create_covering(dir, &name, origin).await;
         let temporary = created.map_err(|mut error| {
             if error.is(Reason::OnlyOwnerSnapshots) {
                 error.hint =
@@ -56,11 +70,11 @@ impl SourceSnapshot {
             error
         })?;
         Ok(SourceSnapshot {
-            dir: dir.clone(),
+            dir: temporary.dir().clone(),
             info: temporary.info().clone(),
-            root: temporary.path().clone(),
+            root: temporary.path_of(dir)?,
             live_path: dir.clone(),
-            temporary: Some(temporary),
+            lease: Lease::Temporary(temporary),
         })
     }
 
@@ -88,16 +102,17 @@ impl SourceSnapshot {
         let ids = OpIds::Automatic;
         client
             .snapshots()
-            .record_copy(&self.dir, CopyKind::Backup, as_of, &ids)
+            .record_copy(&self.live_path, CopyKind::Backup, as_of, &ids)
             .await
             .map(drop)
     }
 
-    /// Removes the snapshot if it is temporary.
+    /// Removes the snapshot if it is temporary, and otherwise releases it.
     pub(super) async fn close(self) -> Result<()> {
-        match self.temporary {
-            Some(temporary) => temporary.remove().await,
-            None => Ok(()),
+        match self.lease {
+            Lease::Temporary(temporary) => return temporary.remove().await,
+            Lease::Hold(hold) => hold.release().await,
         }
+        Ok(())
     }
 }

@@ -15,8 +15,14 @@ pub const FAILURES_MAX: usize = 1_000;
 pub struct Manifest {
     pub cluster: Hex<16>,
     pub path: DfsPath,
-    /// When the backup was made. It orders the backups of a source.
+    /// When the backup was made.
     pub created: WallTime,
+    /// When the snapshot was taken that it has read. Backups of 0.33 and earlier do not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot_created: Option<WallTime>,
+    /// Whether `user` was an administrator, who can read everything.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_admin: bool,
     /// The user who read the tree.
     pub user: String,
     /// The patterns of the names that were left out.
@@ -63,6 +69,24 @@ impl Manifest {
         }
         manifest.root.validate()?;
         Ok(manifest)
+    }
+
+    /// Returns the time of the state that the backup holds. It orders the backups.
+    pub fn as_of(&self) -> WallTime {
+        self.snapshot_created.unwrap_or(self.created)
+    }
+
+    /// Returns why this backup may lack entries that another of its source has.
+    pub fn gap_against(&self, other: &Manifest) -> Option<String> {
+        let mut excludes = self.excludes.iter();
+        if let Some(pattern) = excludes.find(|it| !other.excludes.contains(it)) {
+            return Some(format!("it excludes `{pattern:.100}`"));
+        }
+        if self.failed > 0 && other.failed == 0 {
+            return Some(format!("it could not read {} of its entries", self.failed));
+        }
+        let is_other_user = self.user != other.user && !self.by_admin;
+        is_other_user.then(|| format!("the user {:.100} has made it", self.user))
     }
 
     /// Returns the cluster and the path that were backed up.

@@ -59,6 +59,8 @@ pub(super) enum Folder {
     Packs,
     Index,
     Corrupt,
+    /// An empty file for each manifest, by which its loss is noticed.
+    Committed,
 }
 
 impl Folder {
@@ -68,6 +70,7 @@ impl Folder {
             Folder::Packs => "packs",
             Folder::Index => "index",
             Folder::Corrupt => "corrupt",
+            Folder::Committed => "committed",
         }
     }
 

@@ -7,6 +7,7 @@
 //! - `scrub`: reads entire packs, and records the corrupt blobs.
 //! - `backups`: lists, finds and removes manifests.
 //! - `writer`: collects blobs into packs.
+//! - `walk`: visits all listings below a directory.
 //! - `tree`, `reader`: reads listings; reads and verifies blobs.
 //! - `index_files`, `index`: loads and saves where each blob is; looks that up.
 //! - `lock`, `process`: lock files, and whether their holders still run.
@@ -31,6 +32,7 @@ mod slices;
 mod tests;
 mod tree;
 mod verify;
+mod walk;
 mod writer;
 
 pub use backups::{Backup, BackupList};
@@ -43,4 +45,5 @@ pub use prune_plan::Retention;
 pub use reader::BlobReader;
 pub use session::BackupSession;
 pub use verify::{VerifyOptions, VerifyReport};
+pub(crate) use walk::ListingWalk;
 pub use writer::{BlobKind, BlobWriter};

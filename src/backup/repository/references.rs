@@ -14,6 +14,10 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use std::collections::{BTreeSet, HashSet};
 
+/// Links from a part to its parent that a scan remembers: about 70 MB. A few hostile parts can have
+/// any number. The parts with further links are read again if something is lost.
+const LINKS_MAX: usize = 1 << 22;
+
 /// The blobs that some backups use. Blobs are named by their numbers in the index.
 #[derive(Default)]
 pub(super) struct References {
@@ -52,6 +56,7 @@ impl References {
 }
 
 /// A part that is still to be read.
+#[derive(Clone, Copy)]
 struct QueuedPart {
     blob: BlobRef,
     number: u32,
@@ -61,12 +66,15 @@ struct QueuedPart {
 
 #[derive(Default)]
 struct ReferenceScan {
+    links_max: usize,
     references: References,
     queue: Vec<QueuedPart>,
     /// The parts that were queued. A file may have the bytes of a part, so `kinds` cannot tell.
     visited: HashSet<(u32, Kind)>,
     /// Each part, with each part that refers to it.
     parents: BTreeSet<(u32, u32)>,
+    /// The parts whose links are not all in `parents`.
+    unlinked: Vec<QueuedPart>,
 }
 
 impl ReferenceScan {
@@ -78,7 +86,9 @@ impl ReferenceScan {
                 self.lose_listing(parent);
                 continue;
             };
-            self.parents.extend(parent.map(|parent| (number, parent)));
+            if self.parents.len() < self.links_max {
+                self.parents.extend(parent.map(|parent| (number, parent)));
+            }
             if self.visited.insert((number, entry.kind)) {
                 self.queue.push(QueuedPart {
                     blob,
@@ -120,6 +130,9 @@ impl ReferenceScan {
             for entry in decode_entries(bytes, &mut String::new())? {
                 self.add_entry(index, &entry, Some(part.number));
             }
+            if self.parents.len() == self.links_max {
+                self.unlinked.push(*part);
+            }
         } else {
             self.add_extents(index, &decode_extents(bytes)?, Some(part.number));
         }
@@ -131,9 +144,8 @@ impl ReferenceScan {
         self.references.incomplete.extend(incomplete);
     }
 
-    /// Marks all ancestors of incomplete parts as incomplete.
-    fn finish(mut self) -> References {
-        let mut stack: Vec<u32> = self.references.incomplete.iter().copied().collect();
+    /// Marks all known ancestors of these parts as incomplete.
+    fn mark_ancestors(&mut self, mut stack: Vec<u32>) {
         while let Some(part) = stack.pop() {
             for &(_, parent) in self.parents.range((part, 0)..=(part, u32::MAX)) {
                 if self.references.incomplete.insert(parent) {
@@ -141,7 +153,6 @@ impl ReferenceScan {
                 }
             }
         }
-        self.references
     }
 }
 
@@ -153,7 +164,9 @@ impl BlobReader {
             if self.has_all_packs_of(manifest) {
                 return Ok(true);
             }
-            let references = self.scan(vec![&manifest.root], HashSet::new()).await?;
+            let references = self
+                .scan(vec![&manifest.root], HashSet::new(), LINKS_MAX)
+                .await?;
             Ok(references.is_complete(&self.index.read(), &manifest.root))
         })
     }
@@ -163,7 +176,7 @@ impl BlobReader {
         &'a self,
         backups: &'a [Backup],
     ) -> BoxFuture<'a, Result<References>> {
-        Box::pin(self.scan(roots_of(backups), HashSet::new()))
+        Box::pin(self.scan(roots_of(backups), HashSet::new(), LINKS_MAX))
     }
 
     /// Returns the parts of these chunks that the readable listings of these backups name.
@@ -172,7 +185,12 @@ impl BlobReader {
         backups: &'a [Backup],
         chunks: HashSet<BlobHash>,
     ) -> BoxFuture<'a, Result<ChunkSlices>> {
-        Box::pin(async move { Ok(self.scan(roots_of(backups), chunks).await?.slices) })
+        Box::pin(async move {
+            Ok(self
+                .scan(roots_of(backups), chunks, LINKS_MAX)
+                .await?
+                .slices)
+        })
     }
 
     fn has_all_packs_of(&self, manifest: &Manifest) -> bool {
@@ -189,12 +207,16 @@ impl BlobReader {
     }
 
     /// Reads level by level, so that many parts share a request.
-    async fn scan(
+    pub(super) async fn scan(
         &self,
         roots: Vec<&BackupEntry>,
         sliced: HashSet<BlobHash>,
+        links_max: usize,
     ) -> Result<References> {
-        let mut scan = ReferenceScan::default();
+        let mut scan = ReferenceScan {
+            links_max,
+            ..ReferenceScan::default()
+        };
         scan.references.slices = ChunkSlices::of(sliced);
         scan.references.kinds.resize(self.index.read().rows(), None);
         for root in roots {
@@ -214,7 +236,34 @@ impl BlobReader {
                 }
             }
         }
-        Ok(scan.finish())
+        scan.mark_ancestors(scan.references.incomplete.iter().copied().collect());
+        let mut known = 0;
+        while scan.references.incomplete.len() > known {
+            known = scan.references.incomplete.len();
+            self.mark_unlinked(&mut scan).await?;
+        }
+        Ok(scan.references)
+    }
+
+    /// Reads the unlinked parts again, the deepest first, and marks those with an incomplete entry.
+    async fn mark_unlinked(&self, scan: &mut ReferenceScan) -> Result<()> {
+        scan.unlinked
+            .retain(|part| !scan.references.incomplete.contains(&part.number));
+        let parts = Vec::from_iter(scan.unlinked.iter().rev().copied());
+        let mut contents = self.read_many(parts.iter().map(|part| part.blob).collect());
+        for part in parts {
+            let bytes = contents.next().await.expect("each blob has an item")?;
+            let entries = decode_entries(&bytes, &mut String::new())?;
+            let index = self.index.read();
+            if !entries
+                .iter()
+                .all(|entry| scan.references.is_complete(&index, entry))
+            {
+                scan.references.incomplete.insert(part.number);
+                scan.mark_ancestors(vec![part.number]);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -55,7 +55,7 @@ impl Repository {
 }
 
 impl BackupSession {
-    /// Makes all blobs durable, and then writes the manifest.
+    /// Makes all blobs durable, and then writes the manifest and its marker.
     ///
     /// # Errors
     /// `locked` if the lock was removed, because a prune may then have deleted what the backup needs.
@@ -74,6 +74,9 @@ impl BackupSession {
                 .write_file(Folder::Backups, &manifest.encode())
                 .await?
                 .id;
+            repository
+                .put(&Folder::Committed.join(id), Vec::new())
+                .await?;
             if let Err(error) = self.reader.save_corruption().await {
                 tracing::warn!("cannot record the corruption that the backup has found: {error}");
             }

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 /// The work of naming affected paths, in bytes of listings, because a few hostile listings can
 /// describe any number of paths. It suffices for about 200,000.
 const NAMING_BUDGET: usize = 1 << 30;
-/// What a path costs of that: a fixed share, and a multiple of its length.
+/// What a path costs of that: a fixed share, and a multiple of its length and of its references.
 const PATH_COST: usize = 4_096;
 const PATH_BYTE_COST: usize = 16;
 
@@ -191,7 +191,8 @@ async fn affected_paths(
                 paths.insert(dir.clone());
             }
             for entry in entries {
-                let path_bytes = dir.as_str().len() + entry.name.as_str().len();
+                let path_bytes =
+                    dir.as_str().len() + entry.name.as_str().len() + size_of_val(&entry.parts[..]);
                 *budget = budget.saturating_sub(PATH_COST + PATH_BYTE_COST * path_bytes);
                 match dir.join(&entry.name).ok().filter(|_| *budget > 0) {
                     Some(path) if entry.kind == Kind::Dir => {

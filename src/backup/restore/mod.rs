@@ -60,7 +60,7 @@ impl RestoreSource {
                 bytes: root.size,
                 tree: RestoreTree {
                     id: *id.0.first_chunk().expect("a hash has 32 bytes"),
-                    entries: walk::entries(&env, &reader, &backup.manifest, &subpath, root),
+                    entries: walk::entries(&reader, &backup.manifest, &subpath, root),
                     store: Arc::new(reader),
                     accounts: Accounts {
                         users: backup.manifest.user_names.clone(),

@@ -4,60 +4,41 @@
 //! to each other in any way, so the walk is bounded by the depth of paths and the manifest's totals.
 
 use crate::format::{BackupEntry, BackupExtent, BlobRef, Manifest};
-use crate::repository::BlobReader;
+use crate::repository::{BlobReader, ListingWalk};
 use bytes::Bytes;
 use dfs_client::access::Acls;
 use dfs_client::{PartStore, RestoreContent, RestoreEntry, RestoreFile, RestorePart};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Kind, Policy, S3Checksum, Special, Xattrs};
-use dfs_env::Env;
-use futures::future::{self, BoxFuture};
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
-
-/// Entries of each open directory whose listings are read ahead, to hide the latency of S3.
-const READ_AHEAD_ENTRIES: usize = 32;
-/// The largest listing that is read ahead: about 200 entries.
-const READ_AHEAD_BYTES_MAX: u64 = 64 << 10;
-
-/// The parts of a listing, which are read when the stream is polled.
-type Listing = BoxStream<'static, Result<Vec<BackupEntry>>>;
 
 /// A depth-first walk of a backup.
 struct BackupWalk {
-    env: Env,
     reader: BlobReader,
     /// The path of the walk's root within the backup.
     subpath: DfsPath,
     /// `None` once it has been visited.
     root: Option<BackupEntry>,
-    open_dirs: Vec<OpenDir>,
+    listings: ListingWalk,
     /// How many more entries the manifest allows.
     entries_left: u64,
 }
 
-struct OpenDir {
-    /// Its path below the walk's root.
-    path: DfsPath,
-    /// The remaining entries, each with its own listing if it is a directory.
-    children: BoxStream<'static, Result<(BackupEntry, Option<Listing>)>>,
-}
-
 /// Yields `root`, which is at `subpath` of the backup, and then everything below it.
 pub(super) fn entries(
-    env: &Env,
     reader: &BlobReader,
     manifest: &Manifest,
     subpath: &DfsPath,
     root: BackupEntry,
 ) -> BoxStream<'static, Result<RestoreEntry>> {
     let walk = BackupWalk {
-        env: env.clone(),
         reader: reader.clone(),
         subpath: subpath.clone(),
         root: Some(root),
-        open_dirs: Vec::new(),
+        listings: ListingWalk::new(reader),
         entries_left: manifest.files.saturating_add(manifest.dirs),
     };
     stream::unfold(walk, |mut walk| async { Some((walk.next().await?, walk)) }).boxed()
@@ -77,42 +58,27 @@ impl BackupWalk {
     /// Returns the next entry, or the error that hides some. `None` at the end.
     async fn next(&mut self) -> Option<Result<RestoreEntry>> {
         if let Some(root) = self.root.take() {
-            let listing = open_listing(&self.env, &self.reader, &root);
-            return Some(self.visit(DfsPath::root(), root, listing).await);
+            return Some(self.visit(DfsPath::root(), root).await);
         }
-        loop {
-            let dir = self.open_dirs.last_mut()?;
-            let Some(child) = dir.children.next().await else {
-                self.open_dirs.pop();
-                continue;
-            };
-            let dir_path = dir.path.clone();
-            if self.entries_left == 0 {
-                self.open_dirs.clear();
-                return Some(Err(Error::corrupt(
-                    "the backup has more entries than its manifest states",
-                )));
-            }
-            self.entries_left -= 1;
-            let child = child
-                .and_then(|(entry, listing)| Ok((dir_path.join(&entry.name)?, entry, listing)));
-            return Some(match child {
-                Ok((path, entry, listing)) => self.visit(path, entry, listing).await,
-                Err(error) => Err(self.error_at(&dir_path, error)),
-            });
+        let (dir, child) = self.listings.next().await?;
+        if self.entries_left == 0 {
+            self.listings.stop();
+            let why = "the backup has more entries than its manifest states";
+            return Some(Err(Error::corrupt(why)));
         }
+        self.entries_left -= 1;
+        Some(
+            match child.and_then(|entry| Ok((dir.join(&entry.name)?, entry))) {
+                Ok((path, entry)) => self.visit(path, entry).await,
+                Err(error) => Err(self.error_at(&dir, error)),
+            },
+        )
     }
 
-    /// Converts an entry, and enters it if it has a listing.
-    async fn visit(
-        &mut self,
-        path: DfsPath,
-        entry: BackupEntry,
-        listing: Option<Listing>,
-    ) -> Result<RestoreEntry> {
-        if let Some(listing) = listing {
-            self.enter(path.clone(), listing);
-        }
+    /// Converts an entry, and enters it if it is a directory.
+    async fn visit(&mut self, path: DfsPath, entry: BackupEntry) -> Result<RestoreEntry> {
+        let entered = self.listings.enter(&path, &entry);
+        entered.map_err(|error| self.error_at(&path, error))?;
         let content = content_of(&self.reader, &entry).await;
         let xattrs = entry
             .xattrs
@@ -140,25 +106,6 @@ impl BackupWalk {
         })
     }
 
-    fn enter(&mut self, path: DfsPath, listing: Listing) {
-        let env = self.env.clone();
-        let reader = self.reader.clone();
-        let open = move |entry: BackupEntry| {
-            let listing = open_listing(&env, &reader, &entry);
-            (entry, listing)
-        };
-        let entries = listing
-            .map_ok(|part| stream::iter(part).map(Ok::<_, Error>))
-            .try_flatten();
-        // `buffered` takes entries ahead of the walk, which starts the reads of their listings.
-        let children = entries
-            .map_ok(open)
-            .map(future::ready)
-            .buffered(READ_AHEAD_ENTRIES)
-            .boxed();
-        self.open_dirs.push(OpenDir { path, children });
-    }
-
     /// Names the entry by its path within the backup, as `dfs backup verify` does.
     fn error_at(&self, path: &DfsPath, error: Error) -> Error {
         if path.is_root() {
@@ -169,21 +116,6 @@ impl BackupWalk {
             self.subpath.as_str().trim_end_matches('/')
         ))
     }
-}
-
-/// Returns the listing of a directory. A task starts to read a small one at once.
-fn open_listing(env: &Env, reader: &BlobReader, entry: &BackupEntry) -> Option<Listing> {
-    if entry.kind != Kind::Dir {
-        return None;
-    }
-    let listing = reader.entries(entry);
-    let bytes: u64 = entry.parts.iter().map(|part| u64::from(part.len)).sum();
-    if bytes == 0 || bytes > READ_AHEAD_BYTES_MAX {
-        return Some(listing);
-    }
-    let (task, parts) = listing.collect::<Vec<_>>().remote_handle();
-    env.spawn.spawn("backup listing", task.boxed());
-    Some(parts.map(stream::iter).flatten_stream().boxed())
 }
 
 async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<RestoreContent> {

@@ -24,7 +24,7 @@ pub struct LocalStorage {
 }
 
 impl LocalStorage {
-    /// The directory is created by the first write.
+    /// The directory is created by the first write, but its parent must exist.
     pub fn new(env: Env, root: PathBuf) -> LocalStorage {
         LocalStorage { env, root }
     }
@@ -106,7 +106,17 @@ impl Storage for LocalStorage {
     }
 
     async fn list_top(&self) -> Result<Vec<String>> {
-        self.names(&self.root).await
+        let names = self.names(&self.root).await?;
+        let parent = self.root.parent().filter(|it| !it.as_os_str().is_empty());
+        if let Some(parent) = parent.filter(|_| names.is_empty())
+            && let Err(error) = self.env.disk.list(parent).await
+            && error.kind() == io::ErrorKind::NotFound
+        {
+            let why = format!("its parent directory {} does not exist", parent.display());
+            let hint = "mount its disk; for a new repository, create that directory first";
+            return Err(Error::not_found(why).at(self.root.display()).hint(hint));
+        }
+        Ok(names)
     }
 
     async fn delete(&self, name: &str) -> Result<()> {

@@ -17,6 +17,7 @@ pub trait Storage: Send + Sync {
     /// Returns the names and sizes of the files in a folder; none if it is missing.
     async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>>;
     /// Returns the names of the files and folders at the top; none if the location is missing.
+    /// The error is `not_found` if what would contain it is missing too.
     async fn list_top(&self) -> Result<Vec<String>>;
     /// Removes a file if it exists. That is durable after [`Storage::sync`].
     async fn delete(&self, name: &str) -> Result<()>;

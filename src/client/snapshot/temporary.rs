@@ -2,6 +2,7 @@
 
 use crate::api::options::OpIds;
 use crate::client::{Client, Snapshots};
+use crate::snapshot::by_time::path_in;
 use crate::snapshot::manage::SnapshotReport;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::{SNAPSHOT_HOLD_TTL_MS, TEMPORARY_SNAPSHOT_TTL_MS};
@@ -138,6 +139,19 @@ impl TemporarySnapshot {
     /// Returns `DIR/.snap/NAME`.
     pub fn path(&self) -> &DfsPath {
         &self.created.path
+    }
+
+    /// Returns the directory that has the snapshot.
+    pub fn dir(&self) -> &DfsPath {
+        &self.dir
+    }
+
+    /// Returns where the snapshot has a live path at or below its directory.
+    ///
+    /// # Errors
+    /// `usage` if the path is too long.
+    pub fn path_of(&self, live: &DfsPath) -> Result<DfsPath> {
+        path_in(self.path(), &self.dir, live)
     }
 
     /// Returns the name and the attributes.

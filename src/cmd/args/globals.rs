@@ -126,7 +126,7 @@ impl ReadFlag {
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct ContentFlags {
     /// Read this version instead of the current one
-    #[arg(long, value_name = "N", value_parser = parse_version)]
+    #[arg(long, value_name = "N", value_parser = parse_version, conflicts_with = "at")]
     pub version: Option<FileVersion>,
     /// Read only this byte range, inclusive: 0-99 is the first 100 bytes, and START- reads to the
     /// end

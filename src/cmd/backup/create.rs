@@ -33,7 +33,8 @@ dfs backup create --snapshot monday /data /mnt/backups";
 /// Back up a directory as it is at one point in time
 ///
 /// It reads a temporary snapshot, and fetches only what the repository lacks. An empty or missing
-/// REPO is initialized, and encrypted if a key is given. An administrator's backup of / includes the
+/// REPO is initialized, and encrypted if a key is given; its parent directory must exist.
+/// An administrator's backup of / includes the
 /// users, groups and settings.
 ///
 /// An entry that cannot be read is reported and left out; the exit status is then 10. To complete an
@@ -43,7 +44,7 @@ dfs backup create --snapshot monday /data /mnt/backups";
 pub struct Args {
     #[command(flatten)]
     key: KeyFlag,
-    /// Back up this snapshot of PATH instead of a temporary one
+    /// Back up this snapshot of PATH instead of a temporary one, and hold it meanwhile
     #[arg(long, value_name = "NAME")]
     snapshot: Option<String>,
     /// Leave out matching entries; may be repeated. Patterns are as for put

@@ -6,7 +6,7 @@ use crate::output::error::{Failure, Outcome, report};
 use crate::output::table::Table;
 use crate::output::text::{Escaped, ModeString};
 use crate::support::context::Context;
-use dfs_backup::format::BackupEntry;
+use dfs_backup::format::{BackupEntry, BackupFailure};
 use dfs_backup::repository::Repository;
 use dfs_core::config::units::human_size;
 use dfs_core::error::{Code, Error};
@@ -28,7 +28,8 @@ dfs backup ls -l s3://backups/dfs latest projects/2027";
 pub struct Args {
     #[command(flatten)]
     key: KeyFlag,
-    /// Also show each entry's mode, owner, group, size and modification time
+    /// Also show each entry's mode, owner, group, size and modification time; without ID, the entries that
+    /// each backup could not read
     #[arg(short, long)]
     long: bool,
     /// A local directory or s3://BUCKET/PREFIX
@@ -42,21 +43,21 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let repository = args.key.repository(cx, &args.repo, None).await?;
-    let errors = match &args.id {
-        Some(id) => list_entries(&repository, id, &args, cx).await?,
-        None => list_backups(&repository, cx).await?,
-    };
-    cx.out.flush()?;
-    for error in &errors {
-        report(error, cx.json());
+    match &args.id {
+        Some(id) => list_entries(&repository, id, &args, cx).await,
+        None => list_backups(&repository, args.long, cx).await,
     }
-    errors
-        .first()
-        .map_or(Ok(()), |error| Err(Failure::Reported(error.code)))
 }
 
-/// Prints the readable backups, and returns the errors of the others.
-async fn list_backups(repository: &Repository, cx: &Context) -> Outcome<Vec<Error>> {
+/// Reports what is unreadable after the output so far, and returns the outcome of the command.
+fn report_loss(error: &Error, cx: &Context) -> Outcome<Outcome> {
+    cx.out.flush()?;
+    report(error, cx.json());
+    Ok(Err(Failure::Reported(error.code)))
+}
+
+/// Prints the readable backups, and reports the others.
+async fn list_backups(repository: &Repository, is_long: bool, cx: &Context) -> Outcome {
     let list = repository.backups().await?;
     let backups = list.backups.iter().map(backup_json);
     if cx.json() {
@@ -67,35 +68,41 @@ async fn list_backups(repository: &Repository, cx: &Context) -> Outcome<Vec<Erro
         })?;
     } else {
         let mut table = Table::new(&[
-            "ID", "CREATED", "FILES", "SIZE", "FAILED", "CLUSTER", "PATH",
+            "ID", "AS OF", "FILES", "SIZE", "FAILED", "USER", "CLUSTER", "PATH", "EXCLUDES",
         ]);
         for backup in backups {
             table.row(vec![
                 format!("{:.12}", backup.id),
-                Time::human(backup.created).to_string(),
+                Time::human(backup.as_of).to_string(),
                 backup.files.to_string(),
                 human_size(backup.bytes),
                 backup.failed.to_string(),
+                backup.user,
                 format!("{:.8}", backup.cluster),
                 backup.path.to_string(),
+                backup.excludes.join(" "),
             ]);
         }
         cx.out.text(table)?;
+        for backup in list.backups.iter().filter(|_| is_long) {
+            for BackupFailure { path, message } in &backup.manifest.failures {
+                let text = format!(
+                    "backup {:.12} lacks {path}: {message}",
+                    backup.id.to_string()
+                );
+                cx.out.line(Escaped::always(&text))?;
+            }
+        }
     }
-    Ok(list
-        .unreadable
-        .into_iter()
-        .map(|(_, error)| error)
-        .collect())
+    let mut outcome = Ok(());
+    for (_, error) in &list.unreadable {
+        outcome = report_loss(error, cx)?;
+    }
+    outcome
 }
 
-/// Prints a file, or the readable entries of a directory. Returns the errors of the lost parts.
-async fn list_entries(
-    repository: &Repository,
-    id: &str,
-    args: &Args,
-    cx: &Context,
-) -> Outcome<Vec<Error>> {
+/// Prints a file, or the readable entries of a directory, one part at a time. Reports the lost parts.
+async fn list_entries(repository: &Repository, id: &str, args: &Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&format!("/{}", args.subpath.as_deref().unwrap_or_default()))?;
     let backup = repository.find_backup(id).await?;
     let reader = repository.reader().await?;
@@ -106,27 +113,38 @@ async fn list_entries(
         }
         _ => (path.clone(), reader.entries(&entry)),
     };
-    let mut entries = Vec::new();
-    let mut errors = Vec::new();
+    if cx.json() {
+        let head = BackupListingJson {
+            backup: backup.id.to_string(),
+            path: &path,
+        };
+        cx.out.add_fields(&head)?;
+        cx.out.text("{\"entries\":[")?;
+    }
+    let mut outcome = Ok(());
+    let mut separator = "";
     while let Some(part) = parts.next().await {
-        match part {
-            Err(error) if error.code == Code::Corrupt => errors.push(error.at(&path)),
-            part => entries.extend(part?.iter().map(|entry| entry_json(&dir, entry))),
-        }
-        if !cx.json() {
-            entries
-                .drain(..)
-                .try_for_each(|entry| print_entry(&entry, args.long, cx))?;
+        let entries = match part {
+            Err(error) if error.code == Code::Corrupt => {
+                outcome = report_loss(&error.at(&path), cx)?;
+                continue;
+            }
+            part => part?,
+        };
+        for entry in entries.iter().map(|entry| entry_json(&dir, entry)) {
+            if cx.json() {
+                cx.out.text(std::mem::replace(&mut separator, ","))?;
+                cx.out
+                    .write(|out| Ok(serde_json::to_writer(out, &entry)?))?;
+            } else {
+                print_entry(&entry, args.long, cx)?;
+            }
         }
     }
     if cx.json() {
-        cx.out.json(&BackupListingJson {
-            backup: backup.id.to_string(),
-            path,
-            entries,
-        })?;
+        cx.out.json_text("]}")?;
     }
-    Ok(errors)
+    outcome
 }
 
 fn entry_json(dir: &DfsPath, entry: &BackupEntry) -> BackupEntryJson {

@@ -1,6 +1,7 @@
 //! `dfs backup`, with one file for each verb. `repository` has what they share, and `repair` is
 //! the part of `dfs repair` that reads a repository.
 
+mod choice;
 mod create;
 mod keygen;
 mod ls;

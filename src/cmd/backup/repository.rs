@@ -3,10 +3,10 @@
 use crate::args::paths;
 use crate::support::context::Context;
 use crate::support::secret::read_secret;
-use dfs_backup::format::RepositoryKey;
+use dfs_backup::format::{BackupFailure, RepositoryKey};
 use dfs_backup::repository::{Backup, Repository, RepositoryOptions};
 use dfs_core::error::{Code, Error, Result};
-use dfs_json::backup::BackupJson;
+use dfs_json::backup::{BackupFailureJson, BackupJson};
 use std::path::{Path, PathBuf};
 
 /// `--key-file`.
@@ -63,6 +63,10 @@ async fn read_key(cx: &Context, file: &Path) -> Result<RepositoryKey> {
 
 pub fn backup_json(backup: &Backup) -> BackupJson {
     let manifest = &backup.manifest;
+    let failure = |it: &BackupFailure| BackupFailureJson {
+        path: it.path.clone(),
+        message: it.message.clone(),
+    };
     BackupJson {
         id: backup.id.to_string(),
         cluster: manifest.cluster.to_string(),
@@ -72,5 +76,9 @@ pub fn backup_json(backup: &Backup) -> BackupJson {
         dirs: manifest.dirs,
         bytes: manifest.bytes,
         failed: manifest.failed,
+        failures: manifest.failures.iter().map(failure).collect(),
+        excludes: manifest.excludes.clone(),
+        user: manifest.user.clone(),
+        as_of: manifest.as_of(),
     }
 }

@@ -3,10 +3,11 @@
 use crate::args::lock_token::LockFlag;
 use crate::args::paths;
 use crate::args::transfer::RateFlag;
+use crate::backup::choice::choose;
 use crate::backup::repository::KeyFlag;
 use crate::fs::transfer::cat::PipeWatcher;
 use crate::output::error::{Failure, Outcome, print_note};
-use crate::output::text::{Count, Escaped};
+use crate::output::text::Escaped;
 use crate::support::context::Context;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_sync, show_tree, sync_outcome, tree_outcome};
@@ -30,6 +31,9 @@ dfs backup restore --path /home/ann/notes.txt /mnt/backups latest .
 
 # Put a directory of an older backup back into the cluster
 dfs backup restore -a --overwrite --path /www /mnt/backups 3fa9 dfs:/www
+
+# Restore a directory as it was three days ago
+dfs backup restore --at 3d --path /www /mnt/backups latest www
 
 # See what a restore would copy, and which files differ from the backup
 dfs backup restore -n /mnt/backups latest dfs:/
@@ -61,6 +65,10 @@ pub struct Args {
     /// Restore only this entry, named from the directory that was backed up
     #[arg(long, value_name = "SUBPATH", value_parser = paths::remote())]
     path: Option<String>,
+    /// With `latest`, take the newest backup whose snapshot is not later than this time, such as
+    /// 2027-01-31T12:00:00Z, or 2h for two hours ago
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
     /// First restore the users, groups and settings, from an administrator's backup of /
     #[arg(long)]
     accounts: bool,
@@ -101,7 +109,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             .get_or_init(|| "run the same command again to finish the restore");
     }
     let repository = args.key.repository(cx, &args.repo, None).await?;
-    let backup = repository.find_backup(&args.id).await?;
+    let backup = choose(cx, &repository, &args.id, args.at.as_deref()).await?;
     let mut source = RestoreSource::open(&repository, &backup, subpath, options).await?;
     if args.target == "-" {
         let mut out = PipeWatcher::stdout();
@@ -152,7 +160,6 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let mut report = report?;
     report.failed += rejected_settings.len() as u64;
     show_tree(cx, &args.target.to_string_lossy(), &report)?;
-    advise_of_gaps(cx, &backup.manifest)?;
     if args.accounts {
         cx.advise("restored users have no credentials; run `dfs token create --user NAME [--admin]` for each")?;
     }
@@ -224,7 +231,6 @@ async fn dry_run(
         }
         show_sync(cx, &args.target.to_string_lossy(), &report, true)?;
     }
-    advise_of_gaps(cx, manifest)?;
     sync_outcome(&report)
 }
 
@@ -233,15 +239,4 @@ fn warn_of_buckets(has_buckets: Option<&AtomicBool>) {
     if has_buckets.is_some_and(|found| found.load(Ordering::Relaxed)) {
         print_note(BUCKETS_WARNING);
     }
-}
-
-fn advise_of_gaps(cx: &Context, manifest: &Manifest) -> Outcome {
-    if let Some(first) = manifest.failures.first() {
-        let count = Count(manifest.failed, "entry", "entries");
-        cx.advise(format_args!(
-            "the backup lacks {count} that it could not read, such as {}",
-            first.path
-        ))?;
-    }
-    Ok(())
 }

@@ -58,6 +58,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let error = match report.affected.len() as u64 {
         0 => Error::corrupt("the repository has corrupt files, but no backup is affected")
             .hint("check the storage; `dfs backup prune` replaces them"),
+        _ if report
+            .corrupt_files
+            .iter()
+            .any(|file| file.starts_with("backups/")) =>
+        {
+            Error::corrupt("the manifest of a backup is corrupt or missing")
+                .hint("replace the file from a copy, or remove that backup with `dfs backup rm`")
+        }
         paths => Error::corrupt(format!(
             "{} cannot be restored",
             Count(paths, "path", "paths")

@@ -15,6 +15,8 @@ const BUFFER_BYTES: usize = 128 << 10;
 /// The buffered writer for results.
 pub struct Output {
     writer: Mutex<BufWriter<Box<dyn Write + Send>>>,
+    /// What [`Output::add_fields`] has set: `"name":value,…`, or nothing.
+    added_fields: Mutex<String>,
     /// The output is a terminal: names are escaped and every write is flushed.
     pub terminal: bool,
 }
@@ -35,7 +37,11 @@ impl Output {
 
     fn new(writer: Box<dyn Write + Send>, terminal: bool) -> Self {
         let writer = Mutex::new(BufWriter::with_capacity(BUFFER_BYTES, writer));
-        Output { writer, terminal }
+        Output {
+            writer,
+            added_fields: Mutex::default(),
+            terminal,
+        }
     }
 
     /// Runs `write` with the lock held, so that its output is not interleaved. A terminal gets no
@@ -56,10 +62,24 @@ impl Output {
 
     /// Writes one JSON document on its own line.
     pub fn json(&self, document: &impl Serialize) -> Outcome {
-        self.write(|out| {
-            serde_json::to_writer(&mut *out, document)?;
-            out.write_all(b"\n")
-        })
+        let text = serde_json::to_string(document).map_err(|it| Failure::output(it.into()))?;
+        self.json_text(&text)
+    }
+
+    /// Writes the text of a JSON document, or of its end, and ends the line.
+    pub fn json_text(&self, text: &str) -> Outcome {
+        let added = self.added_fields.lock();
+        match text.strip_suffix('}') {
+            Some(open) if !added.is_empty() => self.line(format_args!("{open},{added}}}")),
+            _ => self.line(text),
+        }
+    }
+
+    /// Adds the fields of a struct to each later document, in place of those of an earlier call.
+    pub fn add_fields(&self, fields: &impl Serialize) -> Outcome {
+        let text = serde_json::to_string(fields).map_err(|it| Failure::output(it.into()))?;
+        *self.added_fields.lock() = text[1..text.len() - 1].to_owned();
+        Ok(())
     }
 
     /// Writes one line of text.

@@ -11,7 +11,7 @@ use crate::support::transfer::{show_sync, sync_outcome};
 use dfs_client::{Client, Identity, MirrorOptions};
 use dfs_core::config::units::parse_duration;
 use dfs_core::error::{Code, Error};
-use dfs_core::types::DfsPath;
+use dfs_core::types::{CopyKind, DfsPath};
 use dfs_json::MirrorJson;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -44,7 +44,8 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 2)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1_000))]
     keep: u16,
-    /// Take a snapshot of a changed or foreign DST, and overwrite it; only in the first run
+    /// Take a snapshot of a changed or foreign DST, and overwrite it; only in the first run that
+    /// reaches its cluster
     #[arg(long, alias = "force")]
     overwrite: bool,
     /// Print the changes, but make none
@@ -99,13 +100,14 @@ fn may_pass(code: Code) -> bool {
 async fn run_once(args: &mut Args, cx: &Context, clients: &mut Option<[Client; 2]>) -> Outcome {
     let from = DfsPath::parse(&args.source)?;
     let to = DfsPath::parse(&args.target)?;
+    let force = args.overwrite;
     let [source, target] = match clients {
         Some(connected) => connected,
-        None => clients.insert(connect(args, cx).await?),
+        None => clients.insert(connect(args, &from, cx).await?),
     };
     let mut options = MirrorOptions {
         keep: args.keep.into(),
-        force: args.overwrite,
+        force,
         apply: args.jobs.options(cx, args.dry_run),
     };
     options.apply.bytes_per_second = args.rate.bwlimit;
@@ -115,9 +117,12 @@ async fn run_once(args: &mut Args, cx: &Context, clients: &mut Option<[Client; 2
         .mirror(&from, target, &to, &options, &bar)
         .await;
     bar.finish()?;
+    let failure = match &run {
+        Ok(run) => sync_outcome(&run.changes).err().map(|_| Code::Partial),
+        Err(error) => Some(error.code),
+    };
+    record_failure(args, source, &from, failure).await;
     let run = run?;
-    // A later change of the target may be the work done after a failover.
-    args.overwrite = false;
     if cx.json() {
         cx.out.json(&MirrorJson::new(&run))?;
     } else {
@@ -133,8 +138,19 @@ async fn run_once(args: &mut Args, cx: &Context, clients: &mut Option<[Client; 2
     sync_outcome(&run.changes)
 }
 
-/// Connects to both clusters, and keeps both identities renewed.
-async fn connect(args: &Args, cx: &Context) -> Outcome<[Client; 2]> {
+/// Tells the source cluster of a failed run, for its console.
+async fn record_failure(args: &Args, source: &Client, from: &DfsPath, code: Option<Code>) {
+    if let Some(code) = code.filter(|code| *code != Code::Usage && !args.dry_run) {
+        source
+            .snapshots()
+            .record_failure(from, CopyKind::Mirror, code)
+            .await;
+    }
+}
+
+/// Connects to both clusters, and keeps both identities renewed. Once the target responds, no later
+/// run overwrites it, however this one ends: a change may then be the work done after a failover.
+async fn connect(args: &mut Args, from: &DfsPath, cx: &Context) -> Outcome<[Client; 2]> {
     let (own, own_file) = cx.identity()?;
     let other = Identity::load(&args.to)?;
     let mut options = cx.connect_options(&other)?;
@@ -143,6 +159,11 @@ async fn connect(args: &Args, cx: &Context) -> Outcome<[Client; 2]> {
     options.cluster = Some(other.cluster()?);
     let source = Client::connect(cx.env.clone(), cx.connect_options(&own)?);
     let (source, target) = tokio::join!(source, Client::connect(cx.env.clone(), options));
+    match (&source, &target) {
+        (_, Ok(_)) => args.overwrite = false,
+        (Ok(source), Err(error)) => record_failure(args, source, from, Some(error.code)).await,
+        (Err(_), Err(_)) => {}
+    }
     let clients = [
         source?,
         target.map_err(|error| error.at(args.to.display()))?,

@@ -2,6 +2,7 @@
 
 use crate::timestamp::time;
 use crate::values::parse_ms;
+use crate::values::parse_time;
 use dfs_client::RetentionEnd;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{
@@ -174,12 +175,4 @@ fn parse_mode(text: &str) -> Result<RetentionMode> {
     let mut modes = [RetentionMode::Governance, RetentionMode::Compliance].into_iter();
     let unknown = || Error::usage("unknown retention mode").hint("choose governance or compliance");
     modes.find(|mode| mode.name() == text).ok_or_else(unknown)
-}
-
-fn parse_time(text: &str) -> Result<WallTime> {
-    let time: jiff::Timestamp = text.parse().map_err(|_| {
-        Error::usage("bad time (not a date with a time and an offset)")
-            .hint("write it as 2040-01-31T12:00:00Z or 2040-01-31T13:00:00+01:00")
-    })?;
-    Ok(WallTime(time.as_millisecond()))
 }

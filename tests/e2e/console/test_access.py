@@ -42,7 +42,7 @@ def test_an_ordinary_user_starts_at_home_and_sees_only_own_keys(cluster, open_co
     cluster.dfs("chmod", "700", directory)
     key = cluster.key(user="alice")
     console = open_console(cluster.nodes[0], key)
-    expect(views(console)).to_have_text(["Files", "Buckets", "Policies", "Quotas", "Keys"])
+    expect(views(console)).to_have_text(["Files", "Buckets", "Policies", "Quotas", "Backups", "Keys"])
     expect(console.page).to_have_url(f"{console.origin}/#/files/home/alice")
     expect(console.page.get_by_text("This directory is empty")).to_be_visible()
     console.page.goto(f"{console.origin}/#/files{directory}")
@@ -57,7 +57,7 @@ def test_an_ordinary_user_starts_at_home_and_sees_only_own_keys(cluster, open_co
 def test_a_read_only_key_with_a_prefix_only_reads_its_directory(cluster, open_console, directory):
     cluster.dfs("put", "-", f"{directory}/report", input=b"figures")
     console = open_console(cluster.nodes[0], cluster.key("--prefix", directory, "--read-only"))
-    expect(views(console)).to_have_text(["Files", "Buckets", "Policies", "Quotas", "Keys"])
+    expect(views(console)).to_have_text(["Files", "Buckets", "Policies", "Quotas", "Backups", "Keys"])
     console.select("report")
     expect(console.details.get_by_label("Preview")).to_have_text("figures")
     expect(console.page.get_by_role("navigation", name="Path")).to_have_text(directory)

@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 pytestmark = pytest.mark.slow
 
 VIEWS = ("Overview", "Nodes", "Shards", "Repair", "Events", "Files", "Buckets", "Quotas", "Keys")
-VIEWS += ("Policies", "Users", "Settings")
+VIEWS += ("Backups", "Policies", "Users", "Settings")
 
 
 def test_the_first_load_has_at_most_280_kib_and_is_all_that_any_view_needs(console):

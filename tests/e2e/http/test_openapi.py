@@ -96,6 +96,7 @@ def test_successful_responses_fit_their_schemas(cluster, directory):
         ("delete", "/v1/snapshots/{path}", f"{directory}?name=s", b""),
         ("put", "/v1/schedules/{path}", f"{directory}?every=1d&keep=1", b""),
         ("get", "/v1/schedules/{path}", directory, b""),
+        ("get", "/v1/protection/{path}", directory, b""),
         ("delete", "/v1/schedules/{path}", directory, b""),
         ("get", "/v1/whoami", "", b""),
         ("post", "/v1/keys", "", {"read_only": True}),

@@ -290,7 +290,7 @@ def test_what_a_backup_left_out_is_not_missing_from_the_next(subject):
         result = cluster.dfs(*ann, *subject.create_args(), status=10)
         assert errors_of(result) == {f"{top}/a/b/secret": "denied", f"{top}/c/closed": "denied"}
         assert json.loads(result.stdout)["failed"] == 2
-    assert subject.content() == {"a/b/open": b"2"}
+    assert subject.content(json.loads(result.stdout)["id"]) == {"a/b/open": b"2"}
 
 
 def test_an_ordinary_user_restores_read_only_directories_but_no_accounts(subject):
@@ -451,7 +451,9 @@ def test_a_backup_fails_if_its_snapshot_is_replaced(subject):
     with started(cluster, *subject.create_args("--snapshot", "name", "--bwlimit", "512KiB")) as slow:
         until(lambda: list(subject.repository.glob("locks/*")), "the backup has its lock")
         slow.send_signal(signal.SIGSTOP)
-        cluster.dfs("snapshot", "rm", "--yes", subject.directory, "name")
+        refused = cluster.dfs("snapshot", "rm", "--yes", subject.directory, "name", status=4)
+        assert b"holds this snapshot" in refused.stderr
+        cluster.dfs("snapshot", "rm", "--yes", "--force", subject.directory, "name")
         cluster.dfs("snapshot", "create", subject.directory, "name")
         slow.send_signal(signal.SIGCONT)
         assert slow.wait(60) in (3, 4)

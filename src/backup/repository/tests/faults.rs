@@ -1,4 +1,4 @@
-//! Fails the storage at every step of a backup and of a prune.
+//! Fails the storage at every step of a backup, a prune and a removal.
 
 use super::host::{Host, store};
 use dfs_core::error::Code;
@@ -38,7 +38,7 @@ async fn fail_every_step(
             }
         }
     }
-    assert!(runs > 50, "{runs}");
+    assert!(runs > 20, "{runs}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -75,6 +75,23 @@ async fn a_prune_that_fails_at_any_step_leaves_every_backup_complete() {
         );
     };
     fail_every_step(&base, async |host| host.prune(1).await.is_ok(), check).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_that_fails_at_any_step_never_looks_like_a_loss() {
+    let base = Host::new(None, [0..1, 0..2, 0..3]).await;
+    let remove_older = async |host: &Host| {
+        let repository = host.repository();
+        let mut ids = Vec::from_iter(repository.backups().await?.backups.iter().map(|it| it.id));
+        ids.pop();
+        repository.remove_backups(&ids).await
+    };
+    let check = async |host: Host, has_succeeded: bool| {
+        assert!(host.restore_all().await.unwrap().len() == 1 || !has_succeeded);
+        remove_older(&host).await.unwrap();
+        assert_eq!(host.restore_all().await.unwrap(), [3]);
+    };
+    fail_every_step(&base, async |host| remove_older(host).await.is_ok(), check).await;
 }
 
 #[tokio::test(start_paused = true)]

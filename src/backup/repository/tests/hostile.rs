@@ -142,3 +142,30 @@ fn lists_of_extents_are_no_longer_than_a_backup_writes_them() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_is_found_below_more_links_than_a_scan_remembers() {
+    let host = Host::new(None, None).await;
+    let session = host.repository().begin_backup().await.unwrap();
+    let mut roots = [
+        file("lost", BlobRef::of(b"lost")),
+        dir(&session.writer, &[]).await.unwrap(),
+    ];
+    for _ in 0..5 {
+        for root in &mut roots {
+            *root = dir(&session.writer, std::slice::from_ref(root))
+                .await
+                .unwrap();
+        }
+    }
+    session.close().await;
+    let reader = host.repository().reader().await.unwrap();
+    for links_max in [0, 3, 99] {
+        let references = reader
+            .scan(roots.iter().collect(), Default::default(), links_max)
+            .await
+            .unwrap();
+        let is_complete = |root| references.is_complete(&reader.index.read(), root);
+        assert_eq!(roots.each_ref().map(is_complete), [false, true]);
+    }
+}

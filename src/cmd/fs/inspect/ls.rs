@@ -10,6 +10,7 @@ use crate::support::listings::listing::{Listing, not_modified};
 use crate::support::listings::ls_order::{Sort, by_name, recursive, sorted};
 use crate::support::operands::expand::{expand_all, first_to_read};
 use crate::support::operands::items::{Items, parse_paths};
+use crate::support::operands::past::{AtFlag, Past};
 use clap::ArgAction;
 use dfs_client::{Client, FirstRead, ListOptions};
 use dfs_core::error::{Error, Reason};
@@ -26,6 +27,9 @@ dfs ls -l '/photos/*.jpg'
 
 # Show the ten largest entries, with attributes
 dfs ls -lh --sort size --limit 10 /photos
+
+# List a directory as it was two days ago
+dfs ls --at 2d /photos
 
 # List a whole tree as one JSON document per line
 dfs ls -r --json --stream /photos";
@@ -72,6 +76,8 @@ pub struct Args {
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
     #[command(flatten)]
+    at: AtFlag,
+    #[command(flatten)]
     read: ReadFlag,
     /// Remote directories, files or quoted patterns
     #[arg(value_name = "PATH", default_value = "/", value_parser = paths::remote())]
@@ -84,10 +90,12 @@ struct Ls<'a> {
     client: &'a Client,
     args: &'a Args,
     options: ListOptions,
+    past: Past,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
+    let mut past = args.at.parse(cx)?;
     let after = args.after.as_deref();
     // Accept a directory name as `ls` prints it, with a trailing slash.
     let after = after.map(|name| name.strip_suffix('/').unwrap_or(name));
@@ -104,7 +112,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let is_whole = options.after.is_none() && args.limit.is_none() && args.if_none_match.is_none();
     // A JSON document starts with another request, which also returns the revision.
-    let first = first_to_read(&paths, options.level).filter(|_| is_whole && !cx.json());
+    let first =
+        first_to_read(&paths, options.level).filter(|_| is_whole && !cx.json() && past.is_live());
     let attrs = options.attrs;
     let is_tree = args.recursive;
     let first = first.map(|path| FirstRead::List {
@@ -113,6 +122,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         is_tree,
     });
     let client = cx.connect_to_read(Vec::from_iter(first)).await?;
+    let paths = past.resolve(cx, &client, paths).await?;
     let paths = expand_all(cx, &client, &paths, options.level).await?;
     if args.if_none_match.is_some() {
         ensure_one_path(&paths)?;
@@ -122,6 +132,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         client: &client,
         args: &args,
         options,
+        past,
     };
     match &paths[..] {
         [only] => ls.one(only).await,
@@ -178,6 +189,7 @@ impl Ls<'_> {
     }
 
     async fn directory(&self, path: &DfsPath) -> Outcome {
+        self.past.name_in_json(self.cx, path)?;
         let client = self.client;
         let options = self.options.clone();
         let listing = self.listing();
@@ -197,6 +209,7 @@ impl Ls<'_> {
     }
 
     async fn file(&self, listing: &mut Listing<'_>, path: &DfsPath, info: &EntryInfo) -> Outcome {
+        self.past.name_in_json(self.cx, path)?;
         listing.open(path)?;
         listing.entry(path.as_str(), path, info).await?;
         listing.close(&Trailer {

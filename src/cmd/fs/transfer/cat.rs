@@ -7,6 +7,7 @@ use crate::output::error::{Failure, Outcome};
 use crate::support::context::Context;
 use crate::support::operands::expand::expand_all;
 use crate::support::operands::items::{Items, parse_paths};
+use crate::support::operands::past::AtFlag;
 use dfs_client::{Client, GetOptions, NoProgress};
 use dfs_core::types::DfsPath;
 use std::io;
@@ -20,6 +21,9 @@ dfs cat /app/config.toml
 
 # Print the first 100 bytes of version 2
 dfs cat --version 2 --range 0-99 /app/config.toml
+
+# Print a file from the last snapshot before noon
+dfs cat --at 2027-01-31T12:00:00Z /app/config.toml
 
 # Print all logs of a directory, following links
 dfs cat -L '/logs/*.log'
@@ -43,6 +47,8 @@ pub struct Args {
     #[command(flatten)]
     rate: RateFlag,
     #[command(flatten)]
+    at: AtFlag,
+    #[command(flatten)]
     read: ReadFlag,
     /// Remote files or quoted patterns, printed one after another
     #[arg(value_name = "REMOTE", required = true, value_parser = paths::remote())]
@@ -51,6 +57,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
+    let mut past = args.at.parse(cx)?;
     let client = cx.connect().await?;
     let options = GetOptions {
         version: args.content.version,
@@ -61,6 +68,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         bytes_per_second: args.rate.bwlimit,
         ..GetOptions::default()
     };
+    let paths = past.resolve(cx, &client, paths).await?;
     let paths = expand_all(cx, &client, &paths, options.level).await?;
     write_all_files(cx, &client, &paths, &options).await
 }

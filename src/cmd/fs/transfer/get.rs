@@ -9,6 +9,7 @@ use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
 use crate::support::operands::expand::{expand_all, first_to_read};
 use crate::support::operands::items::Items;
+use crate::support::operands::past::AtFlag;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_get, show_tree, tree_outcome};
 use dfs_client::location::{local_path, remote_path};
@@ -61,6 +62,8 @@ pub struct Args {
     #[command(flatten)]
     rate: RateFlag,
     #[command(flatten)]
+    at: AtFlag,
+    #[command(flatten)]
     read: ReadFlag,
     /// Remote files (or directories, with -r) or quoted patterns, followed by the local target
     #[arg(value_name = "REMOTE… LOCAL", required = true)]
@@ -75,15 +78,17 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
         args.paths.push("./".into());
     }
     let options = options(&args, cx)?;
+    let mut past = args.at.parse(cx)?;
     let (paths, local) = operands::split(args.paths, "LOCAL")?;
     let parse = |typed: &OsString| remote_path(&names::escape(typed));
     let paths = paths.iter().map(parse).collect::<Result<Vec<_>>>()?;
     let local = local_path(local.as_ref())?;
     // With -r or -L, a stat comes first.
-    let is_direct = !args.recursive && !options.follow_links;
+    let is_direct = !args.recursive && !options.follow_links && past.is_live();
     let first = first_to_read(&paths, options.level).filter(|_| is_direct);
     let open = first.map(|path| FirstRead::Open(path, options.version));
     let client = cx.connect_to_read(Vec::from_iter(open)).await?;
+    let paths = past.resolve(cx, &client, paths).await?;
     let paths = expand_all(cx, &client, &paths, options.level).await?;
     if local == Path::new("-") {
         return cat::write_all_files(cx, &client, &paths, &options).await;
@@ -102,7 +107,7 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
                 // The download of a source that is missing reports that.
                 _ => false,
             };
-        let name = path.name();
+        let name = past.name_of(path);
         sources.push(SourceOperand { name, is_dir });
     }
     let typed = &local.to_string_lossy();
@@ -120,6 +125,7 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     }
     let mut items = Items::new(paths.len(), cx);
     for ((path, source), local) in paths.iter().zip(sources).zip(&plan.paths) {
+        past.name_in_json(cx, path)?;
         items.record(if source.is_dir {
             get_tree(cx, &client, path, first_root.take(), local, &options).await
         } else {

@@ -143,7 +143,7 @@ impl<'a> Listing<'a> {
         let tail = serde_json::to_string(trailer).map_err(|e| Error::failed(e.to_string()))?;
         let fields = tail.trim_start_matches('{').trim_end_matches('}');
         let comma = if fields.is_empty() { "" } else { "," };
-        self.cx.out.line(format_args!("]{comma}{fields}}}"))
+        self.cx.out.json_text(&format!("]{comma}{fields}}}"))
     }
 }
 

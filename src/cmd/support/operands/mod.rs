@@ -5,5 +5,6 @@ pub(crate) mod expand;
 mod implicit;
 pub(crate) mod items;
 pub(crate) mod locks;
+pub(crate) mod past;
 pub(crate) mod remote;
 pub(crate) mod retained;

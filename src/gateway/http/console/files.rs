@@ -50,6 +50,7 @@ pub(super) const ALL: &[(&str, &str)] = embedded![
     "vendor/preact.js",
     "vendor/uplot.css",
     "vendor/uplot.js",
+    "views/backups.js",
     "views/buckets.js",
     "views/events.js",
     "views/keys.js",

@@ -73,6 +73,7 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
         routes!(snapshots::list_schedules),
         routes!(snapshots::set_schedule),
         routes!(snapshots::remove_schedule),
+        routes!(snapshots::get_protection),
         routes!(batch::run_batch),
         routes!(locks::lock),
         routes!(locks::renew_lock),

@@ -1,5 +1,5 @@
 //! `/v1/snapshots` and `/v1/schedules`: manage the snapshots of a directory. The other routes read
-//! their content, below `PATH/.snap/NAME`.
+//! their content, below `PATH/.snap/NAME`. `/v1/protection` reports on schedules, backups and mirrors.
 
 use crate::problem::Reply;
 use crate::request::body::NoBody;
@@ -7,11 +7,15 @@ use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::NoConditions;
 use crate::request::url::{NoQuery, Params, TreePath};
 use axum::Json;
+use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::SnapshotStep;
 use dfs_client::types::{Name, SnapshotId, SnapshotOrigin};
+use dfs_gateway_server::Gateway;
 use dfs_json::values::parse_duration;
-use dfs_json::{ChangedJson, ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson};
+use dfs_json::{
+    ChangedJson, ProtectionJson, ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson,
+};
 use http::StatusCode;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -203,4 +207,27 @@ pub(super) async fn remove_schedule(
         .remove_schedule(&path, every, &change.ids)
         .await?;
     Ok(Json(ChangedJson::new(&path, &removed.done, &removed.op_id)).into_response())
+}
+
+/// Get the state of the snapshot schedules, backups and mirrors of a tree
+///
+/// It includes each directory at or below the path that the user would find by listing, and may list.
+#[utoipa::path(
+    get, path = "/v1/protection/{path}", tag = "snapshots",
+    responses((status = 200, description = "When each last succeeded, and whether it is overdue or failing.", body = ProtectionJson)),
+)]
+pub(super) async fn get_protection(
+    State(gateway): State<Gateway>,
+    caller: Caller,
+    TreePath(path): TreePath,
+    _: Params<NoQuery>,
+) -> Reply {
+    let client = caller.client();
+    let mut errors = Vec::new();
+    let dirs = client
+        .snapshots()
+        .list_available(&path, &mut errors)
+        .await?;
+    let now = gateway.env().clock.wall();
+    Ok(Json(ProtectionJson::new(&dirs, &errors, now)).into_response())
 }

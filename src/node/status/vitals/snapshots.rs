@@ -1,12 +1,12 @@
 //! Pure: the health checks of a directory's snapshots and schedules.
 
 use dfs_core::config::units::{exact_duration, human_duration};
+use dfs_core::limits::SCHEDULE_OVERDUE_MS;
 use dfs_core::types::{CopyKind, GroupId, Name, SnapshotId, WallTime};
 use dfs_proto::{DirSnapshots, HealthCheck, ScheduleInfo, Severity};
 use std::time::Duration;
 
-/// A schedule is overdue this long after its time. That covers an election and several retries.
-const OVERDUE_AFTER: Duration = Duration::from_secs(60);
+const OVERDUE_AFTER: Duration = Duration::from_millis(SCHEDULE_OVERDUE_MS);
 
 /// What the leader of a shard reports about the snapshots of its root directory, and about the
 /// recorded copies of all its directories.

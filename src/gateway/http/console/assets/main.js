@@ -8,6 +8,7 @@ import { resume, session } from "./lib/session.js";
 import { route } from "./lib/route.js";
 import { html, render, useStore } from "./lib/ui.js";
 import { Shell } from "./parts/shell.js";
+import { Backups } from "./views/backups.js";
 import { Buckets } from "./views/buckets.js";
 import { Events } from "./views/events.js";
 import { Keys } from "./views/keys.js";
@@ -19,7 +20,7 @@ import { Shards } from "./views/shards.js";
 import { SignIn } from "./views/sign-in.js";
 
 const CLUSTER_VIEWS = { Overview, Nodes, Shards, Repair, Events };
-const OWN_VIEWS = { Files, Buckets, Policies, Quotas, Keys };
+const OWN_VIEWS = { Files, Buckets, Policies, Quotas, Backups, Keys };
 const ADMIN_VIEWS = { Users, Settings };
 
 function App() {
