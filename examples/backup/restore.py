@@ -4,8 +4,8 @@
 Usage: restore.py REPOSITORY ID|latest NEW_DIRECTORY [KEY_FILE]
 Needs: pip install blake3 cryptography zstandard
 
-It restores files, directories and symbolic links with their permissions and times, and stops at the
-first corruption.
+It restores the current files, directories and symbolic links with their permissions and times, and stops
+at the first corruption.
 """
 
 import base64
@@ -31,7 +31,7 @@ class Repository:
         self.secret = secret
         config = json.loads((root / "config").read_text())
         key_id = blake3(secret, derive_key_context="dfs backup 1 key id").hexdigest(8) if secret else None
-        require(config["dfs_backup_format"] == 1, "unknown format")
+        require(config["dfs_backup_format"] in (1, 2), "unknown format")
         require(config["key_id"] == key_id, "wrong or missing key")
         self.locations = {}
         for name, size in self.files("packs"):
@@ -73,6 +73,8 @@ class Repository:
 
 def restore(repository, entry, path):
     """Creates `path` exclusively, so that it never writes through a link."""
+    if entry["kind"] == "delete_marker":
+        return
     if entry["kind"] == "dir":
         path.mkdir(0o700)
         for child in repository.lines(entry):

@@ -10,16 +10,16 @@ use serde::{Deserialize, Serialize};
 const RECORDED_ITEMS_MAX: usize = 64;
 
 /// The extension field of an old version that says where it was superseded. It takes 11 bytes below
-/// directories that everyone may search. Clients never get it.
+/// directories that everyone may search. A client gets it only with the version's content, for a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Superseded {
     /// The distinct ancestors that some user could not search. `None`: they were too many, so only the
     /// version's owner passes.
-    closed_dirs: Option<Vec<Permissions>>,
+    pub closed_dirs: Option<Vec<Permissions>>,
     /// The start of the BLAKE3 hash of its absolute path.
-    path_hash: [u8; 8],
+    pub path_hash: [u8; 8],
     /// A Deny on reading covered that path, for some user.
-    was_denied: bool,
+    pub was_denied: bool,
 }
 
 impl Extension for Superseded {
@@ -27,6 +27,13 @@ impl Extension for Superseded {
 }
 
 impl Superseded {
+    /// Admits only the version's owner.
+    pub const CLOSED: Superseded = Superseded {
+        closed_dirs: None,
+        path_hash: [0; 8],
+        was_denied: true,
+    };
+
     /// Describes a path as it is now. Adds the work of matching policies to `steps`.
     pub fn at(path: &str, ancestors: &Ancestors, steps: &mut u64) -> Superseded {
         let was_denied = ancestors.buckets.iter().any(|bucket| {
@@ -51,6 +58,23 @@ impl Superseded {
         let dirs = self.closed_dirs.as_ref();
         let has_rules = self.was_denied || !ancestors.buckets.is_empty();
         !dirs.is_some_and(|dirs| dirs.iter().all(is_ancestor)) || has_rules && self.has_moved(path)
+    }
+
+    /// Returns whether it is no larger than one from [`at`](Self::at).
+    pub fn is_within_limit(&self) -> bool {
+        let dirs = self.closed_dirs.iter().flatten();
+        dirs.map(items_of).sum::<usize>() <= RECORDED_ITEMS_MAX
+    }
+
+    /// Returns a record that is at least as strict, and tells nothing about former paths and directories.
+    pub fn without_past(mut self, path: &str, ancestors: &Ancestors) -> Superseded {
+        let is_ancestor = |dir: &Permissions| ancestors.restricted.iter().any(|(_, it)| it == dir);
+        self.closed_dirs
+            .take_if(|dirs| !dirs.iter().all(is_ancestor));
+        if self.has_moved(path) {
+            self.path_hash = Superseded::CLOSED.path_hash;
+        }
+        self
     }
 
     /// Returns whether a user other than its owner can reach the version at its present path.
@@ -92,7 +116,7 @@ fn closed_dirs(ancestors: &Ancestors) -> Option<Vec<Permissions>> {
     let mut items = 0;
     for (_, dir) in &ancestors.restricted {
         if dir.rights_of_all() & SEARCH == 0 && !dirs.contains(dir) {
-            items += 1 + dir.acl.as_ref().map_or(0, |acl| acl.entries().len());
+            items += items_of(dir);
             if items > RECORDED_ITEMS_MAX {
                 return None;
             }
@@ -100,6 +124,10 @@ fn closed_dirs(ancestors: &Ancestors) -> Option<Vec<Permissions>> {
         }
     }
     Some(dirs)
+}
+
+fn items_of(dir: &Permissions) -> usize {
+    1 + dir.acl.as_ref().map_or(0, |acl| acl.entries().len())
 }
 
 fn hash_of(path: &str) -> [u8; 8] {

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `create/`, `restore/` | [`create_backup`] from a snapshot; [`RestoreSource`] |
 //! | `repair` | [`repair_chunks`]: puts the lost chunks of a cluster back |
-//! | `accounts` | reads and restores users, groups and settings |
+//! | `accounts`, `keys` | read and restore users, groups, settings and access keys |
 //! | [`repository`] | locks, the index, reading and writing blobs, verifying and pruning |
 //! | `storage` | files in a local directory or in S3 |
 //! | [`mod@format`] | the encoding of each file, with compression and encryption |
@@ -15,6 +15,7 @@
 mod accounts;
 mod create;
 pub mod format;
+mod keys;
 mod repair;
 pub mod repository;
 mod restore;
@@ -22,6 +23,7 @@ mod storage;
 
 pub use accounts::{planned_account_changes, restore_accounts, restore_user_quotas};
 pub use create::{CreateOptions, CreateReport, create_backup};
+pub use keys::{KeyReport, RestoredKey, restore_keys};
 pub use repair::{RepairOptions, RepairReport, repair_chunks};
 pub use restore::RestoreSource;
 pub use storage::S3Bucket;

@@ -196,8 +196,9 @@ pub use transfer::exclude::Excludes;
 pub use transfer::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
 pub use transfer::progress::{NoProgress, Progress};
 pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
-pub use transfer::restore::{PartStore, RestoreOptions, RestoreTree};
+pub use transfer::restore::{OldVersions, PartStore, RestoreHistory, RestoreOptions, RestoreTree};
 pub use transfer::restore::{RestoreContent, RestoreEntry, RestoreFile, RestorePart};
+pub use transfer::version_attrs::{PublicAcl, S3Attrs, VersionAttrs};
 pub use upload::options::{Overwrite, PutOptions};
 #[doc(hidden)]
 pub use upload::rename::{CopyRename, MovedFile};
@@ -240,8 +241,8 @@ pub use dfs_proto::{
 };
 pub use dfs_proto::{EVENT_PAGE_MAX, EventPage, EventQuery};
 pub use dfs_proto::{ExpiryState, NewLock, NewRetention, VersionStep};
+pub use dfs_proto::{ExportedKey, OldVersionCount, SubtreeTag, snapshot_of};
 pub use dfs_proto::{Filter, FindPosition, FindRequest, SizeTest};
 pub use dfs_proto::{Located, PosixAttrs, PosixOptions};
 pub use dfs_proto::{RequestContext, RequestedRole};
 pub use dfs_proto::{ScanEntry, ScanItem, ScanRequest};
-pub use dfs_proto::{SubtreeTag, snapshot_of};

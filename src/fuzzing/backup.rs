@@ -4,8 +4,9 @@ use bytes::Bytes;
 use dfs_backup::format::frame::{self, FileCipher};
 use dfs_backup::format::pack::{self, CorruptionRecord, PackBuilder};
 use dfs_backup::format::{BlobRef, Hex, ListingEncoder, Manifest, RepositoryKey, config};
-use dfs_backup::format::{decode_entries, decode_extents};
+use dfs_backup::format::{decode_entries, decode_extents, decode_versions};
 use dfs_backup::repository::RepositoryLock;
+use dfs_core::types::FileVersion;
 
 const PLAIN_BYTES_MAX: usize = 1 << 16;
 
@@ -18,6 +19,7 @@ pub fn backup(bytes: &[u8]) {
     let _ = RepositoryLock::parse(&text);
     let _ = CorruptionRecord::decode(bytes);
     let _ = decode_extents(bytes);
+    let _ = decode_versions(bytes, &mut FileVersion(u64::MAX));
     let _ = FileCipher::new(None, "").decode(0, bytes.to_vec(), PLAIN_BYTES_MAX);
     if let Ok(plain) = frame::content(&shared, PLAIN_BYTES_MAX) {
         assert!(plain.len() <= PLAIN_BYTES_MAX);
@@ -61,7 +63,10 @@ pub fn backup_files() -> Vec<Vec<u8>> {
     let extents = format!(r#""extents":[{{"hole":4}},{{"blob":{blob}}}]"#);
     let file = format!(r#"{{"name":"b","kind":"file",{attrs},{extents},"xattrs":{{"x":"AA=="}}}}"#);
     let link = format!(r#"{{"name":"c","kind":"symlink",{attrs},"target":"Yg=="}}"#);
-    let listing = format!("{dir}\n{file}\n{link}\n").into_bytes();
+    let version = format!(r#""version":{{"id":"3-7","file":7,"author":1,"history":[{blob}]}}"#);
+    let empty = r#""mode":420,"uid":1,"gid":2,"mtime":[0,0],"size":0"#;
+    let marker = format!(r#"{{"name":"a","kind":"delete_marker",{empty},{version}}}"#);
+    let listing = format!("{marker}\n{dir}\n{file}\n{link}\n").into_bytes();
     let manifest = format!(
         r#"{{"cluster":"{id}","path":"/","created":1,"user":"u","excludes":[],"root":{dir},
         "files":1,"dirs":1,"bytes":7,"failed":0,"failures":[],"index":["{id}"]}}"#
@@ -78,6 +83,7 @@ pub fn backup_files() -> Vec<Vec<u8>> {
         frame::compressed(&listing),
         listing,
         manifest.into_bytes(),
+        include_bytes!("../../testdata/backup-2/version.json").to_vec(),
         pieces.concat(),
         index,
         format!(r#"{{"blob":{blob}}}"#).into_bytes(),

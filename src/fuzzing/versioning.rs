@@ -4,14 +4,14 @@ use crate::keyspace::MemoryKeyspace;
 use crate::samples::{path, put, remove, request_of, xattrs};
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::types::Precondition::{Any, Supersede};
+use dfs_core::types::Precondition::{Absent, Any, Supersede};
 use dfs_core::types::{
-    DefaultRetention, Extent, FileVersion, GroupId, Policy, Replacement, RetentionMode, ShardTime,
-    Timestamp, VersionId, Versioning,
+    DefaultRetention, ETag, Extent, FileVersion, GroupId, Policy, Replacement, RetentionMode,
+    ShardTime, Timestamp, Uid, VersionId, Versioning,
 };
 use dfs_proto::{
-    ExpiryState, NewLock, NewRetention, ObjectOp, ObjectStep, Op, OpResult, PutObject, Removal,
-    ScanMode, ScanRequest, VersionStep,
+    Body, ExpiryState, NewLock, NewRetention, ObjectOp, ObjectStep, Op, OpResult, PutObject,
+    Removal, RestoredVersion, ScanMode, ScanRequest, VersionPlace, VersionStep,
 };
 use dfs_shard::read::{self, UserView};
 use dfs_shard::schema::command::{Command, MaintenanceTask, Proposal};
@@ -119,6 +119,31 @@ fn put_locked(mode: RetentionMode) -> Op {
     on_key(ObjectStep::Put(object))
 }
 
+/// Returns the restore of a marker with a high number, under a free name.
+fn restored_marker() -> Op {
+    let version = RestoredVersion {
+        id: ETag {
+            version: FileVersion(9),
+            ..ETag::default()
+        },
+        is_null: true,
+        is_marker: true,
+        place: VersionPlace::Latest,
+        file: None,
+        author: Uid(0),
+        charged_to: None,
+        committed: time(),
+        lock: NewLock::default(),
+        is_held_by_admin: false,
+    };
+    let mut op = put("/b/restored", "", Absent);
+    if let Op::Write(write) = &mut op {
+        write.body = Body::Edit(Vec::new());
+        write.attrs.source.get_or_insert_default().version = Some(version);
+    }
+    op
+}
+
 pub(crate) fn inputs() -> Vec<Vec<u8>> {
     let mode = RetentionMode::Governance;
     let bypass_governance = true;
@@ -193,7 +218,7 @@ pub(crate) fn inputs() -> Vec<Vec<u8>> {
     };
     (1..=3)
         .map(on_version)
-        .chain([writes, attacks])
+        .chain([writes, attacks, vec![restored_marker()]])
         .map(encode)
         .collect()
 }

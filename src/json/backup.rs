@@ -85,6 +85,11 @@ pub struct CreatedBackupJson {
     pub written_bytes: u64,
     /// Bytes of files that did not have to be read.
     pub reused_bytes: u64,
+    /// The old versions of versioned trees, and their names that have only a delete marker.
+    pub old_versions: u64,
+    pub delete_markers: u64,
+    /// The number of access keys.
+    pub keys: u64,
 }
 
 /// The backups of a repository, oldest first.

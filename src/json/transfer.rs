@@ -34,6 +34,8 @@ json_view! {
         "holes": it.holes,
         "dir_attrs": it.dir_attrs,
         "policies": it.policies,
+        "histories": it.histories,
+        "public_acls": it.public_acls,
     }
 }
 

@@ -94,14 +94,24 @@ pub enum AccountRequest {
     CurrentCa,
     /// Has that CA certify the caller's new key, given as a request (DER, PKCS #10).
     Reissue(Bytes),
+    /// Returns all access keys that have not expired, with their secrets. Only for an administrator's
+    /// certificate.
+    ExportKeys,
+    /// Adds a key of a backup, without an administrator's rights. Succeeds if its user has it with this
+    /// secret. Only for an administrator's certificate.
+    RestoreKey(Box<ExportedKey>),
 }
 
 impl AccountRequest {
-    /// Returns whether the request changes anything.
+    /// Returns whether the request changes anything, or reveals secrets.
     pub fn is_change(&self) -> bool {
         matches!(
             self,
-            Self::CreateKey(_) | Self::RemoveKey(_) | Self::ImportKey(_)
+            Self::CreateKey(_)
+                | Self::RemoveKey(_)
+                | Self::ImportKey(_)
+                | Self::ExportKeys
+                | Self::RestoreKey(_)
         )
     }
 }
@@ -141,6 +151,15 @@ pub struct ImportedKey {
     pub new: NewKey,
 }
 
+/// An access key with its secret, for a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedKey {
+    pub info: KeyInfo,
+    pub secret: SecretKey,
+    /// See [`AccessKey::parent`].
+    pub parent: Option<String>,
+}
+
 /// The response to a successful [`AccountRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountResponse {
@@ -154,6 +173,8 @@ pub enum AccountResponse {
     KeyImported(Box<KeyInfo>),
     CurrentCa(CaGeneration),
     Reissued(Reissued),
+    /// In the order of `Keys`, so a key follows its parent.
+    KeysExported(Vec<ExportedKey>),
 }
 
 /// The user behind a certificate or an access key.

@@ -59,8 +59,8 @@ mod recovery;
 pub mod watch;
 
 pub use accounts::{
-    AccessKey, AccessKeys, AccountRequest, AccountResponse, CallerInfo, GroupMembers, ImportedKey,
-    KeyInfo, KeyScope, NewKey, RateLimits, UserChange,
+    AccessKey, AccessKeys, AccountRequest, AccountResponse, CallerInfo, ExportedKey, GroupMembers,
+    ImportedKey, KeyInfo, KeyScope, NewKey, RateLimits, UserChange,
 };
 pub use admin::control::{
     ControlRequest, ControlResponse, DrainProgress, Impact, Moves, NodeChange, NodeSelection,
@@ -98,7 +98,7 @@ pub use change::multipart::{
 pub use change::object::{ObjectOp, ObjectStep, PutObject};
 pub use change::op::{
     AttrChanges, Body, Completion, Edit, EntryRef, ModeChange, MultipartOp, MultipartStep,
-    Mutation, Op, PosixOptions, Removal, Target, UploadRef, Write, XattrChange,
+    Mutation, Op, PosixOptions, Removal, SourceAttrs, Target, UploadRef, Write, XattrChange,
 };
 pub use change::policy::{AdminStep, AllowLowerTolerance, LifecycleRecord};
 pub use change::reply::{
@@ -109,7 +109,9 @@ pub use change::snapshot::{
     CopyFailure, DirSnapshots, ScheduleInfo, ShardRootsPage, SnapshotAttrs, SnapshotInfo,
     SnapshotOp, SnapshotStep,
 };
-pub use change::version::{ExpiryState, NewLock, NewPublicAcl, NewRetention, VersionStep};
+pub use change::version::{
+    ExpiryState, NewLock, NewPublicAcl, NewRetention, RestoredVersion, VersionPlace, VersionStep,
+};
 pub use client::facts::{KeyAccess, RequestCost, RequestFacts, RequestPaths};
 pub use client::frame::{RequestContext, RequestHeader, RequestedRole};
 pub use client::kind::CallKind;
@@ -146,7 +148,7 @@ pub use read::dir::{DirInfo, SettingKind, SubtreeTag};
 pub use read::filter::{Filter, Matcher, SizeTest};
 pub use read::find::{FindItem, FindPage, FindPosition, FindRequest};
 pub use read::glob;
-pub use read::in_snapshot::{InSnapshot, snapshot_of};
+pub use read::in_snapshot::{InSnapshot, OldVersionCount, snapshot_of};
 pub use read::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport, GroupInfo,
     HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, Page, Resolved, RingHealth,

@@ -13,7 +13,6 @@ const LONG_FILES: &[(&str, usize)] = &[
     // All messages between nodes, each beside its response.
     ("src/proto/peer.rs", 550),
     // The steps of one write, in order.
-    ("src/shard/ops/write.rs", 550),
 ];
 
 /// Modules in one folder. `x.rs` and `x/` are one module; `lib.rs`, `main.rs` and `mod.rs` are none.

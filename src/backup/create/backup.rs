@@ -2,10 +2,11 @@
 
 use crate::accounts::read_accounts;
 use crate::create::directory::{ChangedDir, store_dir};
-use crate::create::entry::is_unchanged;
+use crate::create::entry::{is_unchanged, validator_of};
 use crate::create::run::{BackupEvent, BackupRun};
 use crate::create::source::{SourceSnapshot, monitored_dir};
-use crate::format::{BackupEntry, BackupFailure, FAILURES_MAX, Hex, Manifest};
+use crate::format::{BackupAccounts, BackupEntry, BackupFailure, FAILURES_MAX, Hex, Manifest};
+use crate::keys::{ensure_may_hold_keys, read_keys};
 use crate::repository::{Backup, BackupSession, Repository};
 use dfs_client::{Accounts, Client, EntryInfo, Excludes, Progress};
 use dfs_core::error::{Code, Error, Result};
@@ -21,6 +22,8 @@ use tokio::sync::{Semaphore, mpsc};
 const WINDOW_BYTES: u64 = 2 * CHUNK_BYTES_DEFAULT + 8 * MIB;
 /// Chunks that are fetched at a time, however small, because each uses a stream.
 const FETCHES_MAX: usize = 64;
+/// Names whose versions are stored at a time. Each holds a list of up to 10,000.
+const HISTORIES_MAX: usize = 64;
 /// Events that may wait for the caller's task before the other tasks pause.
 const EVENTS_MAX: usize = 1_024;
 
@@ -35,6 +38,8 @@ pub struct CreateOptions {
     pub bytes_per_second: Option<u64>,
     /// The directories, and the files or batches of small files, in progress at a time; 0 counts as 1.
     pub jobs: usize,
+    /// Also stores the access keys. That needs an administrator's backup of `/`, and an encrypted repository.
+    pub keys: bool,
 }
 
 /// The result of a backup.
@@ -100,6 +105,11 @@ fn run_backup<'a>(
 ) -> BoxFuture<'a, Result<CreateReport>> {
     Box::pin(async move {
         let env = repository.env();
+        if options.keys {
+            let parts = options.path.split_snapshot();
+            let live_path = parts.map(|it| it.live_path()).transpose()?;
+            ensure_may_hold_keys(repository, live_path.as_ref().unwrap_or(&options.path))?;
+        }
         // A wrong key or location fails before the snapshot splits and freezes the directory.
         repository.exists().await?;
         let creator = Creator {
@@ -160,6 +170,7 @@ impl Creator<'_> {
                 .stat(&self.source.root, ReadLevel::Linearizable)
                 .await?,
             previous: self.previous_root(session, &manifest).await?,
+            is_in_versioned: (self.client.versioning().state(&self.source.root).await?).is_some(),
         };
         if self.source.is_entire() {
             self.progress.expect(0, self.source.info.attrs.bytes);
@@ -185,9 +196,16 @@ impl Creator<'_> {
     async fn new_manifest(&self) -> Result<Manifest> {
         let hello = self.client.who_am_i();
         let mut accounts = None;
+        let mut keys = Vec::new();
+        if self.options.keys {
+            keys = read_keys(self.client).await?;
+        }
         // Read after the snapshot, so that they include the owner of each file in it.
         if hello.admin && self.source.live_path.is_root() {
-            accounts = Some(read_accounts(self.client).await?);
+            accounts = Some(BackupAccounts {
+                keys,
+                ..read_accounts(self.client).await?
+            });
         }
         let names = Accounts::from(self.client.fs().all_account_names().await?);
         Ok(Manifest {
@@ -236,10 +254,8 @@ impl Creator<'_> {
         mut root: ChangedDir,
         manifest: &mut Manifest,
     ) -> Result<u64> {
-        if let Some(unchanged) = root
-            .previous
-            .take_if(|entry| is_unchanged(entry, &root.info))
-        {
+        let validator = validator_of(&root.info, root.is_in_versioned);
+        if let Some(unchanged) = root.previous.take_if(|it| is_unchanged(it, &validator)) {
             manifest.root = unchanged;
             return Ok(0);
         }
@@ -255,10 +271,13 @@ impl Creator<'_> {
             reader: session.reader.clone(),
             writer: session.writer.clone(),
             root: root.path.clone(),
+            live_root: self.source.live_path.clone(),
+            as_of: self.source.info.attrs.created,
             excludes: self.excludes.clone(),
             dir_jobs: Arc::new(Semaphore::new(jobs - 1)),
             file_jobs: Arc::new(Semaphore::new(jobs)),
             fetches: Semaphore::new(FETCHES_MAX),
+            histories: Semaphore::new(HISTORIES_MAX),
             fetched_bytes: AtomicU64::new(0),
             events: sender,
         });

@@ -4,22 +4,22 @@
 //! Like `sync`, a backup schedules its directories itself. A `TreeWalk` would read ahead into the
 //! subtrees that the comparison then skips.
 
-use crate::create::entry::{dir_entry, is_unchanged};
-use crate::create::files::{ChangedFile, SMALL_BYTES_MAX};
+use crate::create::entry::{dir_entry, is_unchanged, validator_of};
+use crate::create::files::{ChangedFile, FileSource, SMALL_BYTES_MAX};
+use crate::create::history::RemovedName;
+use crate::create::pages::{DirPages, Listed};
 use crate::create::previous::PreviousListing;
 use crate::create::run::{BackupEvent, BackupRun};
 use crate::format::{BackupEntry, ListingEncoder};
 use crate::repository::BlobKind;
 use bytes::Bytes;
 use dfs_client::SettingKind;
-use dfs_client::{EntryInfo, ListOptions, Page};
+use dfs_client::{DirInfo, EntryInfo};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, Name, ReadLevel, Xattrs};
-use futures::future::{BoxFuture, RemoteHandle};
+use futures::future::{BoxFuture, RemoteHandle, try_join_all};
 use std::sync::Arc;
 
-/// Entries in one page. Each directory in progress holds two pages, at about 500 bytes an entry.
-const PAGE_ENTRIES: u64 = 512;
 /// A batch of small files is full at this many files, or at `SMALL_BYTES_MAX`.
 const BATCH_FILES_MAX: usize = 64;
 
@@ -37,6 +37,16 @@ pub(super) struct ChangedDir {
     pub(super) name: Name,
     pub(super) info: EntryInfo,
     pub(super) previous: Option<BackupEntry>,
+    /// It is known to be in a versioned tree, without a look at its own settings.
+    pub(super) is_in_versioned: bool,
+}
+
+/// A directory whose pages are being compared.
+struct OpenDir<'a> {
+    path: &'a DfsPath,
+    /// Where its files most likely have their old versions; `None` outside a versioned tree.
+    live_path: Option<DfsPath>,
+    previous: PreviousListing,
 }
 
 /// A page whose entries are being stored.
@@ -46,6 +56,8 @@ struct PendingPage {
     tasks: Vec<RemoteHandle<Result<StoredEntries>>>,
     /// Small files that have no task yet.
     batch: Vec<ChangedFile>,
+    /// Likewise, names behind a delete marker.
+    removed: Vec<RemovedName>,
 }
 
 /// The new listing of a directory.
@@ -63,7 +75,7 @@ pub(super) fn store_dir(
     Box::pin(async move {
         let path = &dir.path;
         let entry = read_attrs(&run, &dir).await;
-        let Some(entry) = run.unless_unreadable(path, entry).await? else {
+        let Some((entry, info)) = run.unless_unreadable(path, entry).await? else {
             return Ok(StoredEntries {
                 entries: Vec::new(),
                 has_failures: true,
@@ -74,30 +86,35 @@ pub(super) fn store_dir(
             encoder: ListingEncoder::default(),
             has_failures: false,
         };
-        let mut previous = PreviousListing::new(&run.reader, dir.previous.as_ref());
+        let mut pages = DirPages::new(&run, path);
+        let mut open = OpenDir {
+            path,
+            live_path: None,
+            previous: PreviousListing::new(&run.reader, dir.previous.as_ref()),
+        };
+        if dir.is_in_versioned || info.own_policy().versioning.is_some() {
+            listing.dir.validator = None;
+            pages.add_removed(&info).await?;
+            open.live_path = Some(match &pages.live {
+                Some(live) => live.dir.clone(),
+                None => run.path_then(path)?,
+            });
+        }
         let mut pending = PendingPage::default();
-        let mut after = None;
-        let mut has_more = true;
-        while has_more {
-            let page = read_page(&run, path, after).await;
-            let Some(page) = run.unless_unreadable(path, page).await? else {
-                listing.has_failures = true;
-                break;
-            };
-            has_more = page.more;
-            after = page.last_name().cloned();
+        while let Some(page) = pages.next().await? {
             // Start this page before waiting for the last one, so that the jobs stay busy.
-            let next = PendingPage::start(&run, path, page, &mut previous).await?;
+            let next = PendingPage::start(&run, &mut open, page).await?;
             listing
                 .append(&run, std::mem::replace(&mut pending, next))
                 .await?;
         }
         listing.append(&run, pending).await?;
+        listing.has_failures |= pages.has_failures;
         listing.finish(&run).await
     })
 }
 
-async fn read_attrs(run: &BackupRun, dir: &ChangedDir) -> Result<BackupEntry> {
+async fn read_attrs(run: &BackupRun, dir: &ChangedDir) -> Result<(BackupEntry, DirInfo)> {
     let fs = run.client.fs();
     let level = ReadLevel::Linearizable;
     // The parent's listing has no attributes if the directory's shard did not respond.
@@ -117,18 +134,7 @@ async fn read_attrs(run: &BackupRun, dir: &ChangedDir) -> Result<BackupEntry> {
         // The receiver is gone only if the backup has failed.
         let _ = run.events.send(event).await;
     }
-    Ok(dir_entry(dir.name.clone(), &info, &xattrs))
-}
-
-async fn read_page(run: &BackupRun, dir: &DfsPath, after: Option<Name>) -> Result<Page> {
-    let options = ListOptions {
-        after,
-        limit: Some(PAGE_ENTRIES),
-        attrs: true,
-        level: ReadLevel::Linearizable,
-    };
-    let page = run.client.fs().list(dir, options).next_page().await?;
-    Ok(page.expect("even an empty directory has one page"))
+    Ok((dir_entry(dir.name.clone(), &info, &xattrs), info))
 }
 
 impl StoredEntries {
@@ -142,53 +148,78 @@ impl PendingPage {
     /// Takes the unchanged entries of a page from the previous backup, and starts to store the others.
     async fn start(
         run: &Arc<BackupRun>,
-        dir: &DfsPath,
-        page: Page,
-        previous_listing: &mut PreviousListing,
+        dir: &mut OpenDir<'_>,
+        page: Vec<Listed>,
     ) -> Result<PendingPage> {
         let mut pending = PendingPage::default();
         let mut unchanged_bytes: u64 = 0;
-        for (name, info) in page.entries {
-            let mut previous = previous_listing.take(&name).await?;
-            if let Some(entry) = previous.take_if(|entry| is_unchanged(entry, &info)) {
+        let is_versioned = dir.live_path.is_some();
+        for listed in page {
+            let (name, info, validator) = match listed {
+                Listed::Entry(name, info) => {
+                    let validator = validator_of(&info, is_versioned);
+                    (name, Some(info), validator)
+                }
+                Listed::Removed(it) => (it.name, None, it.validator),
+            };
+            let mut previous = dir.previous.take((&name, info.is_some())).await?;
+            if let Some(entry) = previous.take_if(|entry| is_unchanged(entry, &validator)) {
                 unchanged_bytes = unchanged_bytes.saturating_add(entry.size);
                 pending.stored.entries.push(entry);
                 continue;
             }
-            let path = match dir.join(&name) {
-                Ok(path) => path,
+            let live_path = dir.live_path.as_ref().map(|it| it.join(&name)).transpose();
+            let (path, live_path) = match dir.path.join(&name).and_then(|it| Ok((it, live_path?))) {
+                Ok(paths) => paths,
                 Err(error) => {
-                    run.fail(dir, error).await;
+                    run.fail(dir.path, error).await;
                     pending.stored.has_failures = true;
                     continue;
                 }
             };
-            let kind = info.kind();
-            if kind == Kind::DeleteMarker
-                || run.excludes.matches(run.relative(&path), kind == Kind::Dir)
-            {
+            let is_dir = info.as_ref().is_some_and(|it| it.kind() == Kind::Dir);
+            if run.excludes.matches(run.relative(&path), is_dir) {
                 continue;
             }
-            if let EntryInfo::File(file) = &info {
-                let size = if kind == Kind::File { file.size } else { 0 };
-                let file = ChangedFile {
+            match (info, live_path) {
+                (Some(EntryInfo::File(file)), live_path) => {
+                    let size = if file.kind() == Kind::File {
+                        file.size
+                    } else {
+                        0
+                    };
+                    let current = |live_path| FileSource::Current(Box::new(file), live_path);
+                    let file = ChangedFile {
+                        path,
+                        name,
+                        size,
+                        previous,
+                        validator,
+                        source: live_path.map_or(FileSource::Unversioned, current),
+                    };
+                    pending.add_file(run, file).await;
+                }
+                (Some(info), _) => {
+                    let dir = ChangedDir {
+                        path,
+                        name,
+                        info,
+                        previous,
+                        is_in_versioned: is_versioned,
+                    };
+                    pending.start_dir(run, dir).await?;
+                }
+                (None, live_path) => pending.removed.push(RemovedName {
                     path,
                     name,
-                    size,
+                    live_path: live_path.expect("only a versioned tree has removed names"),
+                    validator,
                     previous,
-                };
-                pending.add_file(run, file).await;
-            } else {
-                let dir = ChangedDir {
-                    path,
-                    name,
-                    info,
-                    previous,
-                };
-                pending.start_dir(run, dir).await?;
+                }),
             }
         }
         pending.start_batch(run).await;
+        pending.start_removed(run).await;
         run.advance(unchanged_bytes).await;
         Ok(pending)
     }
@@ -226,13 +257,41 @@ impl PendingPage {
         let shared = run.clone();
         self.tasks.push(run.spawn(async move {
             let _job = job;
-            let count = files.len();
-            let entries = shared.store_files(files).await?;
-            let has_failures = entries.len() < count;
+            let mut entries = shared.store_files(&files).await?;
+            let mut has_failures = entries.len() < files.len();
+            let mut histories = Vec::new();
+            let mut files = files
+                .iter()
+                .filter(|it| matches!(it.source, FileSource::Current(..)));
+            for entry in &mut entries {
+                if let Some(file) = files.find(|file| file.name == entry.name) {
+                    histories.push(shared.add_history(file, entry));
+                }
+            }
+            has_failures |= try_join_all(histories).await?.contains(&false);
             Ok(StoredEntries {
                 entries,
                 has_failures,
             })
+        }));
+    }
+
+    async fn start_removed(&mut self, run: &Arc<BackupRun>) {
+        let names = std::mem::take(&mut self.removed);
+        if names.is_empty() {
+            return;
+        }
+        let job = run.file_jobs.clone().acquire_owned().await;
+        let shared = run.clone();
+        self.tasks.push(run.spawn(async move {
+            let _job = job;
+            let stores = Vec::from_iter(names.iter().map(|name| shared.store_removed(name)));
+            let mut stored = StoredEntries::default();
+            for (entry, is_complete) in try_join_all(stores).await? {
+                stored.entries.extend(entry);
+                stored.has_failures |= !is_complete;
+            }
+            Ok(stored)
         }));
     }
 }
@@ -244,10 +303,14 @@ impl NewListing {
         for task in page.tasks {
             stored.extend(task.await?);
         }
-        stored.entries.sort_by(|a, b| a.name.cmp(&b.name));
+        stored
+            .entries
+            .sort_by(|a, b| a.position().cmp(&b.position()));
         self.has_failures |= stored.has_failures;
         for entry in stored.entries {
             self.dir.count_child(&entry);
+            // So no ancestor of a versioned tree is skipped either.
+            self.dir.validator.take_if(|_| entry.validator.is_none());
             let part = self.encoder.push(&entry)?;
             self.store_part(run, part).await?;
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dfs_client::{ExportExtent, ExportFile};
 use dfs_core::error::Result;
 use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkRange, DfsPath, Kind, Name};
+use dfs_core::types::{ChunkRange, DfsPath, FileInfo, FileVersion, Kind, Name};
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::collections::HashMap;
@@ -27,6 +27,18 @@ pub(super) struct ChangedFile {
     /// Bytes of a regular file, and otherwise 0.
     pub(super) size: u64,
     pub(super) previous: Option<BackupEntry>,
+    pub(super) validator: Option<String>,
+    pub(super) source: FileSource,
+}
+
+/// Which version of its name a [`ChangedFile`] is.
+pub(super) enum FileSource {
+    /// That of the snapshot, outside a versioned tree.
+    Unversioned,
+    /// That of the snapshot as it was listed, and where its other versions most likely are.
+    Current(Box<FileInfo>, DfsPath),
+    /// An old one. Its path is in the live tree.
+    Old(FileVersion),
 }
 
 /// The blobs of a file's previous backup that hold part of a chunk, by chunk, offset and length.
@@ -41,12 +53,12 @@ enum FetchedExtent {
 
 impl BackupRun {
     /// Stores one large file or several small ones. Returns the entries of those that are readable.
-    pub(super) fn store_files(
-        &self,
-        files: Vec<ChangedFile>,
-    ) -> BoxFuture<'_, Result<Vec<BackupEntry>>> {
+    pub(super) fn store_files<'a>(
+        &'a self,
+        files: &'a [ChangedFile],
+    ) -> BoxFuture<'a, Result<Vec<BackupEntry>>> {
         Box::pin(async move {
-            if let [file] = &files[..]
+            if let [file] = files
                 && file.size > SMALL_BYTES_MAX
             {
                 let stored = self.store_large(file).await;
@@ -54,7 +66,7 @@ impl BackupRun {
                     self.unless_unreadable(&file.path, stored).await?,
                 ));
             }
-            self.store_small(&files).await
+            self.store_small(files).await
         })
     }
 
@@ -84,7 +96,7 @@ impl BackupRun {
     }
 
     async fn fetch_small(&self, file: &ChangedFile) -> Result<(BackupEntry, Vec<FetchedExtent>)> {
-        let open = self.exporter.open(&file.path).await?;
+        let (open, entry) = self.open(file).await?;
         let slices = self.known_slices(file).await;
         let mut fetched = Vec::new();
         let mut extents = open.extents();
@@ -94,21 +106,32 @@ impl BackupRun {
                 None => self.fetch(&open, &extent).await?,
             });
         }
-        Ok((
-            file_entry(file.name.clone(), open.info(), open.xattrs()),
-            fetched,
-        ))
+        Ok((entry, fetched))
     }
 
-    async fn store_large(&self, file: &ChangedFile) -> Result<BackupEntry> {
+    /// Returns the open version, and its entry without the extents.
+    async fn open(&self, file: &ChangedFile) -> Result<(ExportFile, BackupEntry)> {
+        let (version, live_path) = match file.source {
+            FileSource::Old(number) => (Some(number), file.path.clone()),
+            _ => (None, self.path_then(&file.path)?),
+        };
+        let open = self.exporter.open(&file.path, version).await?;
+        let is_versioned = !matches!(file.source, FileSource::Unversioned);
+        let name = file.name.clone();
+        let mut entry = file_entry(name, open.info(), open.xattrs(), &live_path, is_versioned);
+        entry.validator.clone_from(&file.validator);
+        Ok((open, entry))
+    }
+
+    /// Stores a file of any size, extent by extent.
+    pub(super) async fn store_large(&self, file: &ChangedFile) -> Result<BackupEntry> {
         let slices = self.known_slices(file).await;
-        let open = self.exporter.open(&file.path).await?;
+        let (open, entry) = self.open(file).await?;
         let stores = open
             .extents()
             .map_ok(|extent| self.store_extent(&open, extent, &slices).boxed());
         let stores = stores.try_buffered(EXTENTS_IN_FLIGHT).boxed();
         let extents: Vec<BackupExtent> = stores.try_collect().await?;
-        let entry = file_entry(file.name.clone(), open.info(), open.xattrs());
         self.with_extents(entry, extents).await
     }
 

@@ -5,7 +5,8 @@
 //! listing, store its changed files and its new listing ── manifest ── unlock, remove the snapshot
 //! ```
 //! - `backup`: that sequence; `source`: the snapshot
-//! - `directory`: one directory; `previous`: its entries in the previous backup
+//! - `directory`: one directory; `pages`: its listing; `previous`: its entries in the previous backup
+//! - `history`: the old versions of one name; `live`: finds them in the live tree
 //! - `files`: the content of files
 //! - `run`: what the tasks of one backup share
 //! - `entry`: converts attributes, and decides what is unchanged
@@ -14,6 +15,9 @@ mod backup;
 mod directory;
 mod entry;
 mod files;
+mod history;
+mod live;
+mod pages;
 mod previous;
 mod run;
 mod source;

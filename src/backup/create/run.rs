@@ -3,7 +3,7 @@
 use crate::repository::{BlobReader, BlobWriter};
 use dfs_client::{Client, Excludes, Exporter, lacks_permission};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, FileInfo, WallTime};
 use dfs_env::Env;
 use futures::FutureExt;
 use futures::future::RemoteHandle;
@@ -19,6 +19,9 @@ pub(super) struct BackupRun {
     pub(super) writer: BlobWriter,
     /// The top of the tree, below `.snap`.
     pub(super) root: DfsPath,
+    /// Its path in the live tree when the snapshot was taken, and that time.
+    pub(super) live_root: DfsPath,
+    pub(super) as_of: WallTime,
     pub(super) excludes: Excludes,
     /// One permit for each directory that is stored while its parent goes on.
     pub(super) dir_jobs: Arc<Semaphore>,
@@ -26,6 +29,8 @@ pub(super) struct BackupRun {
     pub(super) file_jobs: Arc<Semaphore>,
     /// One permit for each chunk that is being fetched.
     pub(super) fetches: Semaphore,
+    /// One permit for each name whose versions are being stored.
+    pub(super) histories: Semaphore,
     pub(super) fetched_bytes: AtomicU64,
     pub(super) events: mpsc::Sender<BackupEvent>,
 }
@@ -34,7 +39,7 @@ pub(super) struct BackupRun {
 pub(super) enum BackupEvent {
     /// This many more bytes of files are stored or unchanged.
     Advanced(u64),
-    /// The backup lacks settings of the directory with this path below the top.
+    /// The backup lacks settings or old versions of the entry with this path below the top.
     Warning(String, String),
     /// The entry at this path below the root cannot be read.
     Failed(String, Box<Error>),
@@ -54,6 +59,38 @@ impl BackupRun {
     /// Returns the part of `path` below the root, without a leading slash.
     pub(super) fn relative<'p>(&self, path: &'p DfsPath) -> &'p str {
         path.as_str()[self.root.as_str().len()..].trim_start_matches('/')
+    }
+
+    /// Returns the live path that an entry of the snapshot had when that was taken.
+    pub(super) fn path_then(&self, path: &DfsPath) -> Result<DfsPath> {
+        DfsPath::parse(&format!("{}/{}", self.live_root, self.relative(path)))
+    }
+
+    /// Returns whether a live version is older than the snapshot, as far as the clocks agree.
+    pub(super) fn precedes_snapshot(&self, file: &FileInfo) -> bool {
+        file.committed().wall_time() <= self.as_of
+    }
+
+    /// Reports something that the backup lacks of the entry at `path`, and that no later one could have.
+    pub(super) async fn warn(&self, path: &DfsPath, text: String) {
+        let event = BackupEvent::Warning(self.relative(path).to_owned(), text);
+        let _ = self.events.send(event).await;
+    }
+
+    /// Like [`unless_unreadable`](Self::unless_unreadable), for a read of the live tree. That has gone on
+    /// changing, and the snapshot is worth having without it.
+    pub(super) async fn unless_history_fails<T>(
+        &self,
+        path: &DfsPath,
+        read: Result<T>,
+    ) -> Result<Option<T>> {
+        match read {
+            Err(error) if error.code == Code::Conflict || lacks_permission(&error) => {
+                self.fail(path, error).await;
+                Ok(None)
+            }
+            read => self.unless_unreadable(path, read).await,
+        }
     }
 
     pub(super) async fn advance(&self, bytes: u64) {

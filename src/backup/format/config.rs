@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 pub const NAME: &str = "config";
 /// No more of the file is read.
 pub const BYTES_MAX: u64 = 4_096;
-const VERSION: u32 = 1;
+/// Format 2 adds histories, whose blobs a prune of format 1 would delete.
+const VERSION: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
 struct RepositoryConfig {
@@ -38,9 +39,10 @@ pub fn encode(key: Option<&RepositoryKey>) -> Vec<u8> {
 pub fn check(json: &[u8], key: Option<&RepositoryKey>) -> Result<()> {
     let config: RepositoryConfig =
         serde_json::from_slice(json).map_err(|error| lost(&error.to_string(), key))?;
-    if config.dfs_backup_format != VERSION {
+    if !(1..=VERSION).contains(&config.dfs_backup_format) {
         let format = config.dfs_backup_format;
-        let message = format!("the repository has format {format}, and this dfs reads {VERSION}");
+        let message =
+            format!("the repository has format {format}, and this dfs reads 1 to {VERSION}");
         return Err(Error::failed(message).hint("use a newer dfs"));
     }
     let denied = |message: String, hint: &str| Err(Error::new(Code::Denied, message).hint(hint));

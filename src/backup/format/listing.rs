@@ -1,8 +1,10 @@
 //! Pure: listings. The entries of a directory are JSON lines in order of name, divided into blobs
-//! that are called *parts*. A file with many extents lists them in parts too.
+//! that are called *parts*. A file with many extents lists them in parts too, and a name of a
+//! versioned tree its old versions.
 
 use crate::format::policy::BackupPolicy;
 use crate::format::values::{Base64, BlobHash, BlobRef, Hex};
+use crate::format::version::{BackupPublicAcl, BackupVersion};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{
@@ -10,7 +12,7 @@ use dfs_core::limits::{
     SNAPSHOTS_NAME, XATTRS_BYTES_MAX,
 };
 use dfs_core::types::{
-    Device, DirOrigin, Gid, Kind, MODE_BITS, Name, Quota, Timestamp, Uid, Xattrs,
+    Device, DirOrigin, FileVersion, Gid, Kind, MODE_BITS, Name, Quota, Timestamp, Uid, Xattrs,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -27,6 +29,10 @@ const PART_BYTES: usize = 1 << 20;
 /// A part also ends after one in so many names, chosen by their hashes. An insertion then changes
 /// one part, and does not shift all later ones.
 const PART_ENTRIES_MEAN: u64 = 1_024;
+/// A part of a history ends at this many bytes, and after one in so many version numbers. A new version
+/// then changes only the first part.
+const HISTORY_PART_BYTES: usize = 64 << 10;
+const HISTORY_PART_NUMBERS: u64 = 64;
 /// The most extents in a file's own line, and in one of its parts.
 const LINE_EXTENTS_MAX: usize = 256;
 const PART_EXTENTS_MAX: usize = 4_096;
@@ -52,6 +58,12 @@ pub struct BackupEntry {
     pub files: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub dirs: u64,
+    /// The names at any depth below a directory that have only a delete marker.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub markers: u64,
+    /// The old versions and markers of a name, or of all names below a directory.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub versions: u64,
     /// The hash of a file's content. It may be absent, also if the only extent implies it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash: Option<BlobHash>,
@@ -71,6 +83,17 @@ pub struct BackupEntry {
     /// The MD5 of a file's S3 ETag, and its number of parts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub s3_etag: Option<(Hex<16>, u16)>,
+    /// When a file's version was written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub committed: Option<Timestamp>,
+    /// The `Last-Modified` of the object that it is a copy of, and a hash of that object's ETag.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub imported_from: Option<Box<(Timestamp, Hex<8>)>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public: Option<Box<BackupPublicAcl>>,
+    /// Present for all but the directories of a versioned tree.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<Box<BackupVersion>>,
     /// The fields that a directory sets itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<Box<BackupPolicy>>,
@@ -99,6 +122,8 @@ impl BackupEntry {
             size: 0,
             files: 0,
             dirs: 0,
+            markers: 0,
+            versions: 0,
             hash: None,
             extents: Vec::new(),
             parts: Vec::new(),
@@ -106,6 +131,10 @@ impl BackupEntry {
             device: None,
             xattrs: BTreeMap::new(),
             s3_etag: None,
+            committed: None,
+            imported_from: None,
+            public: None,
+            version: None,
             policy: None,
             quota: None,
             origin: DirOrigin::Plain,
@@ -116,12 +145,38 @@ impl BackupEntry {
     /// Adds an entry of this directory, and everything below that, to its totals.
     pub fn count_child(&mut self, child: &BackupEntry) {
         let is_dir = u64::from(child.kind == Kind::Dir);
+        let is_marker = u64::from(child.kind == Kind::DeleteMarker);
+        self.versions = self.versions.saturating_add(child.versions);
+        self.markers = self
+            .markers
+            .saturating_add(child.markers)
+            .saturating_add(is_marker);
         self.size = self.size.saturating_add(child.size);
         self.files = self
             .files
             .saturating_add(child.files)
-            .saturating_add(1 - is_dir);
+            .saturating_add(1 - is_dir - is_marker);
         self.dirs = self.dirs.saturating_add(child.dirs).saturating_add(is_dir);
+    }
+
+    /// Returns all parts that it refers to, each with what it lists.
+    pub fn listings(&self) -> impl Iterator<Item = (BlobRef, PartKind)> {
+        let own = match self.kind {
+            Kind::Dir => PartKind::Entries,
+            _ => PartKind::Extents,
+        };
+        let history = self.history().iter().map(|it| (*it, PartKind::Versions));
+        self.parts.iter().map(move |it| (*it, own)).chain(history)
+    }
+
+    /// Returns the parts that list its old versions.
+    pub fn history(&self) -> &[BlobRef] {
+        self.version.as_ref().map_or(&[], |it| &it.history)
+    }
+
+    /// Returns its place in a listing. A delete marker precedes the directory that has its name.
+    pub fn position(&self) -> (&Name, bool) {
+        (&self.name, self.kind != Kind::DeleteMarker)
     }
 
     /// Checks that the fields are in range and fit the kind.
@@ -138,13 +193,17 @@ impl BackupEntry {
             Kind::Symlink => !has_content && self.target.as_ref().is_some_and(is_link_target),
             Kind::CharDevice | Kind::BlockDevice => !has_content && self.device.is_some(),
             Kind::Fifo | Kind::Socket => !has_content,
-            Kind::DeleteMarker => false,
+            Kind::DeleteMarker => !has_content && self.size == 0 && self.version.is_some(),
         };
         let xattr_bytes = self
             .xattrs
             .iter()
             .map(|(name, value)| name.len() + value.0.len());
         let is_valid = fits_kind
+            && self
+                .version
+                .as_ref()
+                .is_none_or(|it| it.is_valid() && self.kind != Kind::Dir)
             && self.extents.len() <= LINE_EXTENTS_MAX
             && self.name.as_str() != SNAPSHOTS_NAME
             && (self.kind == Kind::Dir || self.parts.len() <= FILE_PARTS_MAX)
@@ -164,6 +223,14 @@ impl BackupEntry {
             self.name
         )))
     }
+}
+
+/// What the lines of a part are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum PartKind {
+    Entries,
+    Extents,
+    Versions,
 }
 
 /// The spelling of a [`DirOrigin`] in a listing.
@@ -245,7 +312,7 @@ impl ListingEncoder {
     pub fn push(&mut self, entry: &BackupEntry) -> Result<Option<Bytes>> {
         accept(entry, &mut self.last_name)?;
         push_line(&mut self.part, entry);
-        let is_boundary = xxh3_64(self.last_name.as_bytes()).is_multiple_of(PART_ENTRIES_MEAN);
+        let is_boundary = xxh3_64(entry.name.as_bytes()).is_multiple_of(PART_ENTRIES_MEAN);
         let is_complete = is_boundary || self.part.len() >= PART_BYTES;
         Ok(is_complete.then(|| std::mem::take(&mut self.part).into()))
     }
@@ -257,7 +324,7 @@ impl ListingEncoder {
 }
 
 /// Decodes a part of a directory's listing. `last_name` is the last name of the earlier parts, or
-/// empty, and is advanced. Names must ascend, so none occurs twice.
+/// empty, and is advanced. Names must ascend. Only a directory may repeat one, that of a delete marker.
 ///
 /// # Errors
 /// `corrupt` if any line is invalid.
@@ -267,6 +334,48 @@ pub fn decode_entries(part: &[u8], last_name: &mut String) -> Result<Vec<BackupE
         accept(entry, last_name)?;
     }
     Ok(entries)
+}
+
+/// Divides the old versions of one name into parts.
+pub struct HistoryEncoder {
+    part: Vec<u8>,
+    before: FileVersion,
+}
+
+impl HistoryEncoder {
+    /// Starts the history of the version with this number.
+    pub fn before(latest: FileVersion) -> HistoryEncoder {
+        HistoryEncoder {
+            part: Vec::new(),
+            before: latest,
+        }
+    }
+
+    /// Appends the next older version. Otherwise like [`ListingEncoder::push`].
+    pub fn push(&mut self, entry: &BackupEntry) -> Result<Option<Bytes>> {
+        accept_version(entry, &mut self.before)?;
+        push_line(&mut self.part, entry);
+        let is_complete = self.before.0.is_multiple_of(HISTORY_PART_NUMBERS)
+            || self.part.len() >= HISTORY_PART_BYTES;
+        Ok(is_complete.then(|| std::mem::take(&mut self.part).into()))
+    }
+
+    /// Returns the last part, unless it is empty.
+    pub fn finish(self) -> Option<Bytes> {
+        (!self.part.is_empty()).then(|| self.part.into())
+    }
+}
+
+/// Decodes a part of a history. Its numbers must descend from `before`, which is advanced.
+///
+/// # Errors
+/// `corrupt` if any line is invalid.
+pub fn decode_versions(part: &[u8], before: &mut FileVersion) -> Result<Vec<BackupEntry>> {
+    let versions: Vec<BackupEntry> = decode_lines(part)?;
+    for version in &versions {
+        accept_version(version, before)?;
+    }
+    Ok(versions)
 }
 
 /// Returns the parts that list a file's extents; none if the extents fit in its own line.
@@ -299,13 +408,27 @@ pub fn decode_extents(part: &[u8]) -> Result<Vec<BackupExtent>> {
 
 /// Validates an entry and its order, and makes its name the last one.
 fn accept(entry: &BackupEntry, last_name: &mut String) -> Result<()> {
-    if entry.name.as_str() <= last_name.as_str() {
+    // The name of a marker is followed by a NUL, which no name has.
+    let follows_marker = last_name.strip_suffix('\0') == Some(entry.name.as_str());
+    if entry.name.as_str() <= last_name.as_str() && !(follows_marker && entry.kind == Kind::Dir) {
         return Err(invalid(format_args!(
             "`{}` is repeated or out of order",
             entry.name
         )));
     }
     entry.name.as_str().clone_into(last_name);
+    if entry.kind == Kind::DeleteMarker {
+        last_name.push('\0');
+    }
+    entry.validate()
+}
+
+/// Like [`accept`], for an old version. It has no history of its own.
+fn accept_version(entry: &BackupEntry, before: &mut FileVersion) -> Result<()> {
+    let version = entry.version.as_ref();
+    let version = version.filter(|it| it.id.version < *before && it.history.is_empty());
+    let version = version.ok_or_else(|| invalid("an old version is repeated or out of order"))?;
+    *before = version.id.version;
     entry.validate()
 }
 

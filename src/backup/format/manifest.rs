@@ -1,9 +1,9 @@
-//! Pure: the manifest, which describes one backup. It holds no secret.
+//! Pure: the manifest, which describes one backup. Its only secrets are the access keys.
 
 use crate::format::listing::BackupEntry;
 use crate::format::values::{Hex, ObjectId};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, Gid, Kind, Quota, Uid, WallTime};
+use dfs_core::types::{DfsPath, Gid, Kind, Quota, SecretKey, Uid, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -119,6 +119,27 @@ pub struct BackupAccounts {
     /// The quotas of users, by their names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub quotas: BTreeMap<String, Quota>,
+    /// Only on request, and only in an encrypted repository. A key follows its parent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<BackupKey>,
+}
+
+/// An access key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupKey {
+    pub id: String,
+    pub secret: SecretKey,
+    pub user: String,
+    pub prefix: DfsPath,
+    /// The names of its actions.
+    pub actions: Vec<String>,
+    /// It had an administrator's rights.
+    pub admin: bool,
+    pub created: WallTime,
+    /// `None`: never.
+    pub expires: Option<WallTime>,
+    /// The id of the key that has created it.
+    pub parent: Option<String>,
 }
 
 /// A user, without certificates and keys.

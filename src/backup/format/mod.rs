@@ -4,6 +4,7 @@
 //! - `manifest`: the description of one backup.
 //! - `listing`: the entries of a directory, and the extents of a file.
 //! - `policy`: the policy of a directory.
+//! - `version`: the id, the lock and the public ACL of a version.
 //! - [`pack`]: packs, their tables, and index files.
 //! - [`config`]: the file that marks a repository.
 //! - [`frame`]: the compression, encryption and checksum of everything else.
@@ -18,11 +19,15 @@ mod manifest;
 pub mod pack;
 mod policy;
 mod values;
+mod version;
 
 pub use key::RepositoryKey;
-pub use listing::{BackupEntry, BackupExtent, LISTING_BYTES_MAX, ListingEncoder};
-pub use listing::{decode_entries, decode_extents, encode_extents};
-pub use manifest::{BackupAccounts, BackupFailure, BackupGroup, BackupUser};
+pub use listing::{
+    BackupEntry, BackupExtent, HistoryEncoder, LISTING_BYTES_MAX, ListingEncoder, PartKind,
+};
+pub use listing::{decode_entries, decode_extents, decode_versions, encode_extents};
+pub use manifest::{BackupAccounts, BackupFailure, BackupGroup, BackupKey, BackupUser};
 pub use manifest::{FAILURES_MAX, Manifest};
 pub use policy::BackupPolicy;
 pub use values::{Base64, BlobHash, BlobRef, Hex, ObjectId};
+pub use version::{BackupPublicAcl, BackupVersion};

@@ -2,14 +2,14 @@
 //! once, however many backups and directories share it, and no depth makes the walk recurse.
 
 use crate::format::{BackupEntry, BackupExtent, BlobHash, BlobRef, Manifest};
-use crate::format::{decode_entries, decode_extents};
+use crate::format::{PartKind, decode_entries, decode_extents, decode_versions};
 use crate::repository::backups::Backup;
 use crate::repository::index::BlobIndex;
 use crate::repository::reader::BlobReader;
 use crate::repository::slices::ChunkSlices;
 use crate::repository::writer::BlobKind;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::Kind;
+use dfs_core::types::FileVersion;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use std::collections::{BTreeSet, HashSet};
@@ -49,9 +49,8 @@ impl References {
         let mut blobs = entry.extents.iter().filter_map(BackupExtent::blob);
         blobs.all(|blob| index.contains(&blob.hash))
             && entry
-                .parts
-                .iter()
-                .all(|part| self.is_part_complete(index, part))
+                .listings()
+                .all(|(part, _)| self.is_part_complete(index, &part))
     }
 }
 
@@ -60,8 +59,17 @@ impl References {
 struct QueuedPart {
     blob: BlobRef,
     number: u32,
-    /// The kind of its entry, which decides whether it lists entries or extents.
-    owner: Kind,
+    kind: PartKind,
+}
+
+impl QueuedPart {
+    /// Decodes a part of entries or of versions.
+    fn decode(&self, bytes: &[u8]) -> Result<Vec<BackupEntry>> {
+        match self.kind {
+            PartKind::Versions => decode_versions(bytes, &mut FileVersion(u64::MAX)),
+            _ => decode_entries(bytes, &mut String::new()),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -70,7 +78,7 @@ struct ReferenceScan {
     references: References,
     queue: Vec<QueuedPart>,
     /// The parts that were queued. A file may have the bytes of a part, so `kinds` cannot tell.
-    visited: HashSet<(u32, Kind)>,
+    visited: HashSet<(u32, PartKind)>,
     /// Each part, with each part that refers to it.
     parents: BTreeSet<(u32, u32)>,
     /// The parts whose links are not all in `parents`.
@@ -81,7 +89,7 @@ impl ReferenceScan {
     /// Notes the blobs of an entry of the part `parent`, or of a manifest.
     fn add_entry(&mut self, index: &BlobIndex, entry: &BackupEntry, parent: Option<u32>) {
         self.add_extents(index, &entry.extents, parent);
-        for &blob in &entry.parts {
+        for (blob, kind) in entry.listings() {
             let Some(number) = self.add_blob(index, &blob, BlobKind::Listing) else {
                 self.lose_listing(parent);
                 continue;
@@ -89,12 +97,8 @@ impl ReferenceScan {
             if self.parents.len() < self.links_max {
                 self.parents.extend(parent.map(|parent| (number, parent)));
             }
-            if self.visited.insert((number, entry.kind)) {
-                self.queue.push(QueuedPart {
-                    blob,
-                    number,
-                    owner: entry.kind,
-                });
+            if self.visited.insert((number, kind)) {
+                self.queue.push(QueuedPart { blob, number, kind });
             }
         }
     }
@@ -126,8 +130,8 @@ impl ReferenceScan {
     }
 
     fn add_part(&mut self, index: &BlobIndex, part: &QueuedPart, bytes: &[u8]) -> Result<()> {
-        if part.owner == Kind::Dir {
-            for entry in decode_entries(bytes, &mut String::new())? {
+        if part.kind != PartKind::Extents {
+            for entry in part.decode(bytes)? {
                 self.add_entry(index, &entry, Some(part.number));
             }
             if self.parents.len() == self.links_max {
@@ -253,7 +257,7 @@ impl BlobReader {
         let mut contents = self.read_many(parts.iter().map(|part| part.blob).collect());
         for part in parts {
             let bytes = contents.next().await.expect("each blob has an item")?;
-            let entries = decode_entries(&bytes, &mut String::new())?;
+            let entries = part.decode(&bytes)?;
             let index = self.index.read();
             if !entries
                 .iter()

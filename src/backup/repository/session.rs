@@ -46,9 +46,10 @@ impl Repository {
 
     async fn initialize_and_load(&self) -> Result<BlobReader> {
         // Every other holder of a lock has the same key, and so writes the same config.
-        if !self.exists().await? {
-            self.put(config::NAME, vec![config::encode(self.key()).into()])
-                .await?;
+        let config = config::encode(self.key());
+        // An older dfs must not prune what this backup adds to a repository of its format.
+        if !self.exists().await? || self.get(config::NAME, 0..config::BYTES_MAX).await? != config {
+            self.put(config::NAME, vec![config.into()]).await?;
         }
         self.fixed_reader().await
     }

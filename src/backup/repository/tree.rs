@@ -7,6 +7,7 @@ use dfs_core::types::{DfsPath, Kind, Name};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use std::cmp::Ordering;
 
 impl BlobReader {
     /// Yields the entries of a directory in order of name, with one item for each part. The parts
@@ -100,12 +101,21 @@ impl BlobReader {
         let mut absent = Ok(None);
         let mut parts = self.entries(dir);
         while let Some(part) = parts.next().await {
-            match part.map(|entries| entries.into_iter().find(|entry| entry.name >= *name)) {
-                Ok(Some(entry)) if entry.name == *name => return Ok(Some(entry)),
-                Ok(Some(_)) => break,
-                Ok(None) => absent = Ok(None),
-                Err(error) if error.code == Code::Corrupt => absent = Err(error),
-                Err(error) => return Err(error),
+            let entries = match part {
+                Err(error) if error.code == Code::Corrupt => {
+                    absent = Err(error);
+                    continue;
+                }
+                part => part?,
+            };
+            for entry in entries {
+                match entry.name.cmp(name) {
+                    Ordering::Less => absent = Ok(None),
+                    // It counts only if no directory follows.
+                    Ordering::Equal if entry.kind == Kind::DeleteMarker => absent = Ok(Some(entry)),
+                    Ordering::Equal => return Ok(Some(entry)),
+                    Ordering::Greater => return absent,
+                }
             }
         }
         absent

@@ -1,6 +1,7 @@
 //! Restores a file or directory of a backup. `walk` reads it as a [`RestoreTree`], which the client
 //! library writes to a local path, a stream or a cluster. A restore takes no lock.
 
+mod entries;
 #[cfg(test)]
 mod tests;
 mod walk;
@@ -197,7 +198,7 @@ fn is_of_bucket(entry: &RestoreEntry, root: &[Name], buckets: &DfsPath) -> bool 
             names.next_back().is_some() && names.eq(buckets.names())
         }
         RestoreContent::File(file) => file.s3_checksum.is_some() && !entry.path.is_root(),
-        RestoreContent::Special(_) => false,
+        RestoreContent::Special(_) | RestoreContent::Deleted => false,
     }
 }
 

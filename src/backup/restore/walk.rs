@@ -3,21 +3,20 @@
 //! A lost listing becomes one failed entry, and the walk goes on with the rest. Listings may refer
 //! to each other in any way, so the walk is bounded by the depth of paths and the manifest's totals.
 
-use crate::format::{BackupEntry, BackupExtent, BlobRef, Manifest};
+use crate::format::{BackupEntry, BlobRef, Manifest};
 use crate::repository::{BlobReader, ListingWalk};
+use crate::restore::entries::EntryReader;
 use bytes::Bytes;
-use dfs_client::access::Acls;
-use dfs_client::{PartStore, RestoreContent, RestoreEntry, RestoreFile, RestorePart};
+use dfs_client::{PartStore, RestoreEntry, RestorePart};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, Kind, Policy, S3Checksum, Special, Xattrs};
+use dfs_core::types::DfsPath;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
-use std::sync::Arc;
 
 /// A depth-first walk of a backup.
 struct BackupWalk {
-    reader: BlobReader,
+    entries: EntryReader,
     /// The path of the walk's root within the backup.
     subpath: DfsPath,
     /// `None` once it has been visited.
@@ -35,11 +34,13 @@ pub(super) fn entries(
     root: BackupEntry,
 ) -> BoxStream<'static, Result<RestoreEntry>> {
     let walk = BackupWalk {
-        reader: reader.clone(),
+        entries: EntryReader::new(reader),
         subpath: subpath.clone(),
         root: Some(root),
         listings: ListingWalk::new(reader),
-        entries_left: manifest.files.saturating_add(manifest.dirs),
+        entries_left: [manifest.files, manifest.dirs, manifest.root.markers]
+            .into_iter()
+            .fold(0, u64::saturating_add),
     };
     stream::unfold(walk, |mut walk| async { Some((walk.next().await?, walk)) }).boxed()
 }
@@ -79,31 +80,8 @@ impl BackupWalk {
     async fn visit(&mut self, path: DfsPath, entry: BackupEntry) -> Result<RestoreEntry> {
         let entered = self.listings.enter(&path, &entry);
         entered.map_err(|error| self.error_at(&path, error))?;
-        let content = content_of(&self.reader, &entry).await;
-        let xattrs = entry
-            .xattrs
-            .into_iter()
-            .map(|(name, value)| (name, value.0));
-        let mut xattrs = Xattrs(xattrs.collect());
-        // In a backup of 0.31, this is the signature that has published an object in its cluster.
-        xattrs.0.remove("user.s3.acl");
-        let mut mode = entry.mode;
-        // A backup may hold any value under the name of an ACL, which must not cost its file.
-        let acls = Acls::take_from(&mut xattrs).unwrap_or_else(|_| {
-            tracing::warn!(%path, "its ACL is malformed or too long, so only its owner gets access");
-            mode &= !0o077;
-            Acls::default()
-        });
-        Ok(RestoreEntry {
-            content: content.map_err(|error| self.error_at(&path, error))?,
-            path,
-            mode,
-            owner: (entry.uid, entry.gid),
-            mtime: entry.mtime,
-            atime: entry.atime,
-            xattrs,
-            acls,
-        })
+        let read = self.entries.read(path.clone(), entry).await;
+        read.map_err(|error| self.error_at(&path, error))
     }
 
     /// Names the entry by its path within the backup, as `dfs backup verify` does.
@@ -116,52 +94,4 @@ impl BackupWalk {
             self.subpath.as_str().trim_end_matches('/')
         ))
     }
-}
-
-async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<RestoreContent> {
-    let special = match entry.kind {
-        Kind::Dir => {
-            let policy = entry.policy.as_deref().copied().map(Policy::from);
-            let policy = Box::new(policy.unwrap_or_default());
-            let quota = entry.quota.as_deref().copied().unwrap_or_default();
-            return Ok(RestoreContent::Dir(policy, entry.origin, quota));
-        }
-        Kind::File => {
-            let file = file_of(reader, entry).await?;
-            return Ok(RestoreContent::File(Arc::new(file)));
-        }
-        Kind::Symlink => entry
-            .target
-            .clone()
-            .map(|target| Special::Symlink(target.0)),
-        Kind::Fifo => Some(Special::Fifo),
-        Kind::Socket => Some(Special::Socket),
-        Kind::CharDevice => entry.device.map(Special::CharDevice),
-        Kind::BlockDevice => entry.device.map(Special::BlockDevice),
-        Kind::DeleteMarker => None,
-    };
-    let special = special.ok_or_else(|| Error::corrupt("its entry does not fit its type"))?;
-    Ok(RestoreContent::Special(special))
-}
-
-/// Reads the extents of a file, and keeps those that are not holes.
-async fn file_of(reader: &BlobReader, entry: &BackupEntry) -> Result<RestoreFile> {
-    let mut parts = Vec::with_capacity(entry.extents.len());
-    let mut offset = 0;
-    let mut add = |extent: BackupExtent| {
-        let span = offset..offset + extent.bytes();
-        offset = span.end;
-        if let Some(blob) = extent.blob() {
-            let hash = blob.hash.into();
-            parts.push(RestorePart { span, hash });
-        }
-    };
-    reader.visit_extents(entry, &mut add).await?;
-    Ok(RestoreFile {
-        size: entry.size,
-        s3_checksum: entry
-            .s3_etag
-            .map(|(md5, parts)| S3Checksum { md5: md5.0, parts }),
-        parts,
-    })
 }

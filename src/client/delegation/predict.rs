@@ -239,7 +239,9 @@ impl Predictor<'_> {
         changes: &AttrChanges,
     ) -> Option<PosixAttrs> {
         require(
-            changes.xattrs.is_none() && (changes.mode.clear | changes.mode.set) & !MODE_BITS == 0,
+            changes.xattrs.is_none()
+                && changes.source.is_none()
+                && (changes.mode.clear | changes.mode.set) & !MODE_BITS == 0,
         )?;
         if let Some(acls) = &changes.acls {
             // Only an edit depends on the present ACLs.

@@ -9,7 +9,7 @@ use crate::transfer::pacer::Pacer;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkRange, DfsPath, FileInfo, ReadLevel, Xattrs};
+use dfs_core::types::{ChunkRange, DfsPath, FileInfo, FileVersion, ReadLevel, Xattrs};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -56,16 +56,20 @@ impl Exporter {
         &self.memory
     }
 
-    /// Opens the current version of a file. Concurrent calls share a request, also across directories.
+    /// Opens a version of a file (`None`: the current one). Concurrent calls share a request, also across directories.
     ///
     /// # Errors
     /// `not_found`; `denied` without read permission; `conflict` for a directory; `corrupt` if inline
     /// content does not match its hash.
-    pub fn open<'a>(&'a self, path: &'a DfsPath) -> BoxFuture<'a, Result<ExportFile>> {
+    pub fn open<'a>(
+        &'a self,
+        path: &'a DfsPath,
+        version: Option<FileVersion>,
+    ) -> BoxFuture<'a, Result<ExportFile>> {
         Box::pin(async move {
             let _permit = self.opens.acquire().await;
             let rpc = &self.client.rpc;
-            let resolved = rpc.resolve_shared((path.clone(), None), ReadLevel::Linearizable);
+            let resolved = rpc.resolve_shared((path.clone(), version), ReadLevel::Linearizable);
             let version = OpenVersion::new(&self.client, path, resolved.await?)?;
             version.ensure_has_tags()?;
             if version.ensure_regular().is_ok() {

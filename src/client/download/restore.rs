@@ -273,6 +273,10 @@ impl LocalWriter {
             let Ok(entry) = entry.map_err(|error| self.fail(error)) else {
                 continue;
             };
+            self.report.lock().not_kept.histories += u64::from(entry.history.is_some());
+            if entry.is_deleted() {
+                continue;
+            }
             let Some(target) = self.target_of(&entry) else {
                 continue;
             };

@@ -86,9 +86,9 @@ impl<'a> Objects<'a> {
         let open = move |number| async move {
             let object = self.open(path, number, level).await?;
             let file = object.file();
-            let etags = [file.etag(), file.content_etag()].map(VersionId::ETag);
+            let has_id = matches!(id, VersionId::ETag(etag) if file.has_id(etag));
             // An earlier file of this name may have had a version with the same number.
-            if file.version_id() != id && !etags.contains(&id) {
+            if file.version_id() != id && !has_id {
                 return Err(Reason::NoSuchVersion {
                     current: file.version,
                 }

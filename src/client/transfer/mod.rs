@@ -6,6 +6,7 @@
 //! - `local`, `sparse`: reads of local files
 //! - `exclude`: the entries that a tree transfer leaves out
 //! - `restore`: a tree whose content is outside the cluster, as in a backup
+//! - `version_attrs`: the times, locks and public ACLs that a copy takes over
 //! - `small_files`: groups small files into requests
 //! - `progress`, `report`: callbacks and results for the caller
 //! - `owners`: matches the accounts of two clusters
@@ -22,3 +23,4 @@ pub(crate) mod restore;
 pub(crate) mod small_files;
 pub(crate) mod sparse;
 pub(crate) mod tree_hash;
+pub(crate) mod version_attrs;

@@ -107,6 +107,19 @@ impl TreeReport {
     }
 }
 
+/// The result of restoring one name of a versioned tree, or what it would be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HistoryReport {
+    /// Versions and delete markers that were written.
+    pub(crate) versions: u64,
+    /// The name has got another latest version.
+    pub(crate) is_latest_written: bool,
+    /// The bytes of all its versions that were sent, and those that were there already.
+    pub(crate) sent_bytes: u64,
+    pub(crate) reused_bytes: u64,
+    pub(crate) not_kept: NotKept,
+}
+
 /// Counts the entries that lost something in a transfer. These are not failures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NotKept {
@@ -126,6 +139,10 @@ pub struct NotKept {
     pub dir_attrs: u64,
     /// Directories whose policy was left out, or was rejected in part by the target cluster.
     pub policies: u64,
+    /// Names of a versioned tree that lost their version ids, old versions, delete markers or locks.
+    pub histories: u64,
+    /// Public objects whose copies are private.
+    pub public_acls: u64,
 }
 
 impl AddAssign for NotKept {
@@ -138,5 +155,7 @@ impl AddAssign for NotKept {
         self.holes += more.holes;
         self.dir_attrs += more.dir_attrs;
         self.policies += more.policies;
+        self.histories += more.histories;
+        self.public_acls += more.public_acls;
     }
 }

@@ -2,6 +2,7 @@
 //! to a cluster (`sync/restore/`) or to a local directory (`download/restore.rs`).
 
 use crate::transfer::small_files::in_batches;
+use crate::transfer::version_attrs::{S3Attrs, VersionAttrs};
 use bytes::Bytes;
 use dfs_access::Acls;
 use dfs_core::error::{Code, Error, Result};
@@ -16,11 +17,12 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
+use std::fmt::Debug;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A restore reads no further entry while its files have this many parts, at 48 bytes each.
 const HELD_PARTS_MAX: usize = 1 << 18;
@@ -63,6 +65,28 @@ pub struct RestoreEntry {
     pub acls: Acls,
     /// What the entry is and holds.
     pub content: RestoreContent,
+    /// What S3 shows of a file.
+    pub s3: S3Attrs,
+    /// Present for all but the directories of a versioned tree.
+    pub history: Option<Arc<RestoreHistory>>,
+}
+
+/// What a [`RestoreEntry`] is among the versions of its name.
+#[derive(Debug)]
+pub struct RestoreHistory {
+    /// The entry's own id and lock.
+    pub version: VersionAttrs,
+    /// `None` if the name has no other version, and in an old version itself.
+    pub older: Option<Box<dyn OldVersions>>,
+    /// Stands for the memory of an old version with many parts.
+    pub permit: Option<OwnedSemaphorePermit>,
+}
+
+/// Provides the old versions and delete markers of one name.
+pub trait OldVersions: Debug + Send + Sync {
+    /// Yields them newest first, each with its `history`. An error stands for one or more of them. The
+    /// caller must drop each before it asks for the next.
+    fn read(&self) -> BoxStream<'_, Result<RestoreEntry>>;
 }
 
 /// The type and the content of a [`RestoreEntry`].
@@ -74,6 +98,8 @@ pub enum RestoreContent {
     File(Arc<RestoreFile>),
     /// A symbolic link or a special file.
     Special(Special),
+    /// A delete marker. A directory with the same path may be the next entry.
+    Deleted,
 }
 
 /// The content of a regular file.
@@ -125,20 +151,25 @@ impl RestoreEntry {
             RestoreContent::Dir(..) => Kind::Dir,
             RestoreContent::File(_) => Kind::File,
             RestoreContent::Special(special) => special.kind(),
+            RestoreContent::Deleted => Kind::DeleteMarker,
         }
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        matches!(self.content, RestoreContent::Deleted)
     }
 
     pub(crate) fn file(&self) -> Option<&Arc<RestoreFile>> {
         match &self.content {
             RestoreContent::File(file) => Some(file),
-            RestoreContent::Dir(..) | RestoreContent::Special(_) => None,
+            _ => None,
         }
     }
 
     pub(crate) fn special(&self) -> Option<&Special> {
         match &self.content {
             RestoreContent::Special(special) => Some(special),
-            RestoreContent::Dir(..) | RestoreContent::File(_) => None,
+            _ => None,
         }
     }
 
@@ -389,6 +420,8 @@ mod tests {
                     xattrs: Xattrs::default(),
                     acls: Acls::default(),
                     content: RestoreContent::File(file.clone()),
+                    s3: S3Attrs::default(),
+                    history: None,
                 })
             });
             let plan = |batch: Vec<Result<RestoreEntry>>| async move { Ok(batch) }.boxed();

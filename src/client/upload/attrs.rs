@@ -5,12 +5,15 @@ use crate::client::Client;
 use crate::local::LocalStat;
 use crate::transfer::local::LocalFile;
 use crate::transfer::report::NotKept;
+use crate::transfer::version_attrs::S3Attrs;
 use crate::upload::options::PutOptions;
 use dfs_access::{Acl, AclKind, Acls};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::XATTRS_BYTES_MAX;
-use dfs_core::types::{Attrs, Gid, Kind, S3Checksum, SET_ID_BITS, Uid, Xattrs};
-use dfs_proto::{AttrChanges, ModeChange, XattrChange};
+use dfs_core::types::{
+    Attrs, FileInfo, FileVersion, Gid, ImportedFrom, Kind, S3Checksum, SET_ID_BITS, Uid, Xattrs,
+};
+use dfs_proto::{AttrChanges, ModeChange, SourceAttrs, XattrChange};
 use rustix::io::Errno;
 use std::path::Path;
 
@@ -21,9 +24,38 @@ const ACL_BYTES_MAX: usize = 1_024;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CopiedAttrs {
     pub(crate) changes: AttrChanges,
-    /// The S3 ETag of a regular file. Only a write of its entire content sets it.
+    /// The S3 ETag of a regular file, for a write of its entire content.
     pub(crate) s3_checksum: Option<S3Checksum>,
     pub(crate) not_kept: NotKept,
+}
+
+impl CopiedAttrs {
+    /// Makes `changes` keep the `Last-Modified` of a regular file too, and give an existing copy its S3
+    /// ETag. Only for a copy that stands in for its source: lifecycle rules count from that time.
+    pub(crate) fn keep_s3_attrs(&mut self, source: &S3Attrs) {
+        self.changes.source = Some(Box::new(SourceAttrs {
+            checksum: self.s3_checksum,
+            imported_from: source.last_modified(),
+            version: None,
+        }));
+    }
+
+    /// Returns whether `changes.source` has something that an existing copy lacks and would take.
+    pub(crate) fn adds_s3_attrs_to(&self, copy: &FileInfo) -> bool {
+        let Some(source) = self
+            .changes
+            .source
+            .as_ref()
+            .filter(|_| copy.kind() == Kind::File)
+        else {
+            return false;
+        };
+        let fields = &copy.attrs.extensions;
+        let is_earlier = |it: ImportedFrom| it.modified < copy.committed();
+        let takes_time = copy.version == FileVersion(1) && !fields.contains::<ImportedFrom>();
+        source.checksum.is_some() && !fields.contains::<S3Checksum>()
+            || takes_time && source.imported_from.is_some_and(is_earlier)
+    }
 }
 
 /// What one user's transfer keeps.

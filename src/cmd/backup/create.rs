@@ -27,6 +27,9 @@ dfs backup create / /mnt/backups
 # Back up a directory to S3, encrypted and without its caches
 dfs backup create --key-file backup.key --exclude .cache/ /home s3://backups
 
+# Include the access keys, so that applications can go on after a restore
+dfs backup create --keys --key-file backup.key / s3://backups/dfs
+
 # Back up an existing snapshot
 dfs backup create --snapshot monday /data /mnt/backups";
 
@@ -34,8 +37,8 @@ dfs backup create --snapshot monday /data /mnt/backups";
 ///
 /// It reads a temporary snapshot, and fetches only what the repository lacks. An empty or missing
 /// REPO is initialized, and encrypted if a key is given; its parent directory must exist.
-/// An administrator's backup of / includes the
-/// users, groups and settings.
+/// An administrator's backup of / includes the users, groups and settings. A versioned tree is backed up
+/// with its old versions, delete markers and locks.
 ///
 /// An entry that cannot be read is reported and left out; the exit status is then 10. To complete an
 /// interrupted backup, run it again.
@@ -50,6 +53,10 @@ pub struct Args {
     /// Leave out matching entries; may be repeated. Patterns are as for put
     #[arg(long, value_name = "GLOB")]
     exclude: Vec<String>,
+    /// Also back up the access keys, with their secrets. Needs an administrator's identity, the PATH /
+    /// and --key-file
+    #[arg(long)]
+    keys: bool,
     /// Number of files and directories to work on in parallel
     #[arg(short, long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
@@ -72,6 +79,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         excludes: args.exclude,
         bytes_per_second: args.rate.bwlimit,
         jobs: args.jobs.into(),
+        keys: args.keys,
     };
     // The limit on fetching also bounds what is written.
     let repository = args.key.repository(cx, &args.repo, None).await?;
@@ -101,6 +109,12 @@ fn print_report(report: &CreateReport, cx: &Context) -> Outcome {
         fetched_bytes: report.fetched_bytes,
         written_bytes: report.written_bytes,
         reused_bytes: report.reused_bytes,
+        old_versions: manifest.root.versions,
+        delete_markers: manifest.root.markers,
+        keys: manifest
+            .accounts
+            .as_ref()
+            .map_or(0, |it| it.keys.len() as u64),
     };
     let mut summary = format!(
         "backup {}: {}, {}, {}, fetched {}, wrote {}",
@@ -111,6 +125,15 @@ fn print_report(report: &CreateReport, cx: &Context) -> Outcome {
         human_size(report.fetched_bytes),
         human_size(report.written_bytes),
     );
+    let extras = [
+        Count(document.old_versions, "old version", "old versions"),
+        Count(document.delete_markers, "deleted name", "deleted names"),
+        Count(document.keys, "access key", "access keys"),
+    ];
+    let extras = Vec::from_iter(extras.iter().filter(|it| it.0 > 0).map(Count::to_string));
+    if !extras.is_empty() {
+        summary += &format!("; with {}", extras.join(", "));
+    }
     if manifest.failed > 0 {
         summary += &format!("; {} failed", manifest.failed);
     }

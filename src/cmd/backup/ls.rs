@@ -131,7 +131,8 @@ async fn list_entries(repository: &Repository, id: &str, args: &Args, cx: &Conte
             }
             part => part?,
         };
-        for entry in entries.iter().map(|entry| entry_json(&dir, entry)) {
+        let shown = entries.iter().filter(|it| it.kind != Kind::DeleteMarker);
+        for entry in shown.map(|entry| entry_json(&dir, entry)) {
             if cx.json() {
                 cx.out.text(std::mem::replace(&mut separator, ","))?;
                 cx.out

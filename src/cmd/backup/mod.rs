@@ -4,6 +4,7 @@
 mod choice;
 mod create;
 mod keygen;
+mod keys;
 mod ls;
 mod prune;
 pub mod repair;

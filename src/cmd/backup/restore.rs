@@ -4,6 +4,7 @@ use crate::args::lock_token::LockFlag;
 use crate::args::paths;
 use crate::args::transfer::RateFlag;
 use crate::backup::choice::choose;
+use crate::backup::keys;
 use crate::backup::repository::KeyFlag;
 use crate::fs::transfer::cat::PipeWatcher;
 use crate::output::error::{Failure, Outcome, print_note};
@@ -11,8 +12,9 @@ use crate::output::text::Escaped;
 use crate::support::context::Context;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_sync, show_tree, sync_outcome, tree_outcome};
-use dfs_backup::RestoreSource;
 use dfs_backup::format::Manifest;
+use dfs_backup::repository::Repository;
+use dfs_backup::{KeyReport, RestoreSource};
 use dfs_client::location::Location;
 use dfs_client::{Progress, RestoreOptions};
 use dfs_core::error::Error;
@@ -69,7 +71,7 @@ pub struct Args {
     /// 2027-01-31T12:00:00Z, or 2h for two hours ago
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// First restore the users, groups and settings, from an administrator's backup of /
+    /// Also restore the users, groups, settings and access keys, from an administrator's backup of /
     #[arg(long)]
     accounts: bool,
     /// Replace files that differ from the backup
@@ -126,13 +128,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         .as_ref()
         .map(|target| source.detect_buckets(&backup, target, buckets));
     if args.dry_run {
-        let outcome = dry_run(&args, remote, source, &backup.manifest, cx).await;
+        let outcome = dry_run(&args, remote, source, &repository, &backup.manifest, cx).await;
         warn_of_buckets(has_buckets.as_deref());
         return outcome;
     }
     let into_dir = args.target.as_bytes().ends_with(b"/");
     let bar = Bar::new(cx, false);
     let mut rejected_settings = Vec::new();
+    let mut restored_keys = KeyReport::default();
     let report = if let Some(remote) = remote {
         let client = cx.connect_to_change(&args.lock, [&remote]).await?;
         if args.accounts {
@@ -147,6 +150,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
                 .await
                 .and(report);
         }
+        if args.accounts && report.is_ok() {
+            let restored = dfs_backup::restore_keys(&client, &repository, &backup.manifest, false);
+            restored_keys = restored.await?;
+            restored_keys.failures.iter().for_each(|it| bar.failed(it));
+        }
         report
     } else {
         // Each job keeps directories open. The default number of jobs needs no higher limit.
@@ -158,10 +166,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     bar.finish()?;
     warn_of_buckets(has_buckets.as_deref());
     let mut report = report?;
-    report.failed += rejected_settings.len() as u64;
+    keys::print_restored(&restored_keys);
+    report.failed += (rejected_settings.len() + restored_keys.failures.len()) as u64;
     show_tree(cx, &args.target.to_string_lossy(), &report)?;
     if args.accounts {
-        cx.advise("restored users have no credentials; run `dfs token create --user NAME [--admin]` for each")?;
+        cx.advise("restored users have no certificates; run `dfs token create --user NAME [--admin]` for each")?;
     }
     tree_outcome(&report)
 }
@@ -199,6 +208,7 @@ async fn dry_run(
     args: &Args,
     remote: Option<DfsPath>,
     source: RestoreSource,
+    repository: &Repository,
     manifest: &Manifest,
     cx: &Context,
 ) -> Outcome {
@@ -209,6 +219,8 @@ async fn dry_run(
         let client = cx.connect_to_change(&args.lock, [&remote]).await?;
         if args.accounts {
             accounts = dfs_backup::planned_account_changes(&client, manifest).await?;
+            let planned = dfs_backup::restore_keys(&client, repository, manifest, true).await?;
+            accounts.extend(keys::planned(&planned));
         }
         source
             .dry_run_in_cluster(&client, remote, into_dir, &bar)

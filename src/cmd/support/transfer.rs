@@ -192,6 +192,8 @@ fn lost(lost: NotKept) -> String {
             "existing directories' modes",
         ),
         Count(lost.policies, "policy", "policies"),
+        Count(lost.histories, "version history", "version histories"),
+        Count(lost.public_acls, "public ACL", "public ACLs"),
     ];
     let counts: Vec<String> = nonzero(counts).collect();
     if counts.is_empty() {

@@ -50,6 +50,10 @@ pub enum VersioningReason {
     IsDeleteMarker,
     /// Of two nested default retentions, one would be longer and the other in the stricter mode.
     DefaultsConflict,
+    /// A version is restored outside a versioned tree.
+    NotVersioned,
+    /// A version cannot be restored under its number, or between the versions around that.
+    NoPlaceForVersion,
 }
 
 impl VersioningReason {
@@ -77,6 +81,8 @@ impl VersioningReason {
             | V::ObjectLockIsPermanent
             | V::SetByAncestor
             | V::DefaultsConflict
+            | V::NotVersioned
+            | V::NoPlaceForVersion
             | V::MustCopy
             | V::NameHasVersions => Code::Conflict,
             V::InvalidRetention => Code::Usage,
@@ -126,6 +132,10 @@ impl VersioningReason {
                 return format!("too many versions (the limit is {HISTORY_VERSIONS_MAX})");
             }
             V::IsDeleteMarker => "the version is a delete marker",
+            V::NotVersioned => "versioning is not enabled here",
+            V::NoPlaceForVersion => {
+                "other versions of the name are in the place of those that the backup has"
+            }
             V::DefaultsConflict => {
                 "a directory above or below it has another default retention, and neither is at \
                  least as strict in both mode and duration"
@@ -164,6 +174,10 @@ impl VersioningReason {
             V::NameHasVersions => "erase the marker first with `dfs rm --purge`",
             V::TooManyVersions => "erase some with `dfs rm --version`, or with a lifecycle rule",
             V::IsDeleteMarker => "`dfs versions` shows the versions with content",
+            V::NotVersioned => "enable it with `dfs policy set DIR --versioning enabled`",
+            V::NoPlaceForVersion => {
+                "restore it to another path, or first erase the name with `dfs rm --purge`"
+            }
             V::DefaultsConflict => "use the same mode for both; `dfs policy get` shows each",
         }
     }

@@ -110,12 +110,13 @@ impl Extension for ErasedVersions {
     const TAG: u16 = 4;
 }
 
-/// The object of another S3 store that a file version is a copy of. It is the writer's claim.
+/// The object of another S3 store, or the file of a backup or a snapshot, that a file version is a copy
+/// of. It is the writer's claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportedFrom {
     /// Its `Last-Modified`, which S3 shows for the copy too.
     pub modified: Timestamp,
-    /// The XXH3-64 of its ETag without quotes. That ETag can be any text.
+    /// The XXH3-64 of its ETag without quotes. That ETag can be any text. 0: it is no such object.
     pub etag_hash: u64,
 }
 

@@ -7,7 +7,7 @@ use crate::values::extent::PageRef;
 use crate::values::ids::{BlobId, ChunkHash, ClusterIncarnation, FileVersion, Uid};
 use crate::values::policy::Compression;
 use crate::values::time::Timestamp;
-use crate::values::versioning::{LegalHold, Retention, VersionHistory, VersionId};
+use crate::values::versioning::{LegalHold, RestoredId, Retention, VersionHistory, VersionId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub struct FileInfo {
     pub attr_changes: u64,
     /// The user who committed the version.
     pub author: Uid,
-    /// When the version was committed; `None` for the first. See [`FileInfo::committed`].
+    /// When the version was committed; `None`: with the file's creation. See [`FileInfo::committed`].
     pub rewritten: Option<Timestamp>,
     /// Bytes, including holes. For a symbolic link, the length of its target.
     pub size: u64,
@@ -74,6 +74,18 @@ impl FileInfo {
         trusted.map_or(self.etag(), |rewrite| rewrite.original)
     }
 
+    /// Returns the id of the version in S3, unless that is `null`. It survives an administrator's
+    /// rewrite, and a backup and restore.
+    pub fn stable_id(&self) -> ETag {
+        let restored = self.attrs.extensions.get();
+        restored.map_or(self.content_etag(), |RestoredId(id)| id)
+    }
+
+    /// Returns whether a version id names this version.
+    pub fn has_id(&self, id: ETag) -> bool {
+        [self.etag(), self.content_etag(), self.stable_id()].contains(&id)
+    }
+
     /// Returns what this version says about all versions of its name. Until the name is changed in
     /// a versioned tree, its current version has the id `null`.
     pub fn history(&self) -> VersionHistory {
@@ -88,7 +100,7 @@ impl FileInfo {
         if self.history().null == Some(self.version) {
             VersionId::Null
         } else {
-            VersionId::ETag(self.content_etag())
+            VersionId::ETag(self.stable_id())
         }
     }
 
@@ -111,7 +123,8 @@ impl FileInfo {
         }
     }
 
-    /// Returns when the version was committed, by the leader's clock.
+    /// Returns when the version was committed, by the leader's clock. One with a [`RestoredId`] has the
+    /// time of its original.
     pub fn committed(&self) -> Timestamp {
         self.rewritten.unwrap_or(self.attrs.created)
     }

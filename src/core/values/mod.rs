@@ -58,6 +58,7 @@ pub use quota::{
 pub use redundancy::Redundancy;
 pub use time::Timestamp;
 pub use versioning::{
-    DefaultRetention, LegalHold, Retention, RetentionMode, VersionHistory, VersionId, Versioning,
+    DefaultRetention, LegalHold, RestoredId, Retention, RetentionMode, VersionHistory, VersionId,
+    Versioning,
 };
 pub use xattrs::Xattrs;

@@ -139,12 +139,21 @@ impl Extension for VersionHistory {
     const TAG: u16 = 7;
 }
 
+/// The id that a version had in the cluster from whose backup it was restored. S3 shows it instead of
+/// the version's ETag. It has the number with which the version was restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredId(pub ETag);
+
+impl Extension for RestoredId {
+    const TAG: u16 = 16;
+}
+
 /// Selects one version or delete marker of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum VersionId {
     /// The last one that was written while versioning was not enabled.
     Null,
-    /// The one with this ETag or [content ETag](crate::types::FileInfo::content_etag), even if it is `Null` too.
+    /// The one that [has this id](crate::types::FileInfo::has_id), even if it is `Null` too.
     ETag(ETag),
     /// The one with this number.
     Number(FileVersion),

@@ -116,9 +116,11 @@ pub(crate) fn of_versioning(why: VersioningReason, path: impl std::fmt::Display)
             S::InvalidRequest,
             Some("PutObjectLockConfiguration enables it"),
         ),
-        V::ObjectLockIsPermanent | V::SetByAncestor | V::DefaultsConflict => {
-            (S::InvalidBucketState, None)
-        }
+        V::ObjectLockIsPermanent
+        | V::SetByAncestor
+        | V::DefaultsConflict
+        | V::NotVersioned
+        | V::NoPlaceForVersion => (S::InvalidBucketState, None),
         V::InvalidRetention => (S::InvalidArgument, None),
         V::MustCopy | V::NameHasVersions => {
             (S::InvalidRequest, Some("use CopyObject and DeleteObject"))

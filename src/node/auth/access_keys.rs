@@ -11,12 +11,14 @@ use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{CaGeneration, GroupId, KeyAction, SecretKey, WallTime};
 use dfs_identity::{AccessKeyCipher, access_key_id};
 use dfs_net::Peer;
-use dfs_proto::{AccessKey, ImportedKey, KeyInfo, KeyScope, NewKey, call, key_id};
+use dfs_proto::{AccessKey, ExportedKey, ImportedKey, KeyInfo, KeyScope, NewKey, call, key_id};
 use dfs_root::{RootCommand, RootOutput};
 use std::ops::RangeInclusive;
 
 /// The length of an imported secret. The minimum is MinIO's, and Garage's secrets have 64 bytes.
 const SECRET_BYTES: RangeInclusive<usize> = 8..=128;
+
+const NEW_KEY_HINT: &str = "give the application a new key from `dfs key create`";
 
 /// Returns the error for an unknown key or a wrong secret, which look the same.
 pub(crate) fn invalid_key() -> Error {
@@ -147,10 +149,7 @@ impl Auth {
         ensure_importable(&key.id, &key.secret)?;
         self.cluster.catch_up_with_root().await?;
         let ImportedKey { id, secret, new } = key;
-        let exists = |how: &str| {
-            Error::new(Code::Exists, format!("access key {id} exists {how}"))
-                .hint("remove it first with `dfs key rm`")
-        };
+        let exists = |how: &str| key_exists(&id, how);
         let user = new.user.as_ref().unwrap_or(&caller.user);
         let known = self.key_index.find(&self.cluster.view().cluster, &id);
         match known {
@@ -167,6 +166,68 @@ impl Auth {
         }
         if stored.scope != scope_of(&new, stored.scope.admin, stored.created) {
             return Err(exists("with another prefix, access or lifetime"));
+        }
+        Ok(stored)
+    }
+
+    /// Returns the keys that have not expired, with their secrets.
+    ///
+    /// # Errors
+    /// `denied` unless the caller is an administrator. No access key gets here.
+    pub(crate) async fn export_access_keys(&self, caller: &Caller) -> Result<Vec<ExportedKey>> {
+        caller.ensure_admin("back up access keys")?;
+        self.cluster.catch_up_with_root().await?;
+        let view = self.cluster.view();
+        let cipher = self.access_key_cipher(&view.cluster.ca).await?;
+        let now = self.env.clock.wall();
+        let mut exported = Vec::new();
+        for user in &view.cluster.accounts.users {
+            for key in user.access_keys() {
+                if !key.scope.has_expired(now) {
+                    exported.push(ExportedKey {
+                        info: KeyInfo::new(&user.name, &key),
+                        secret: cipher.open(user.uid, &key.id, &key.sealed_secret)?,
+                        parent: key.parent,
+                    });
+                }
+            }
+        }
+        Ok(exported)
+    }
+
+    /// Adds a key of a backup. It gets no administrator's rights, because a repository may be hostile.
+    /// A key that the user has already stays as it is.
+    ///
+    /// # Errors
+    /// As [`Auth::export_access_keys`]; `usage` for a malformed key; `not_found` for an unknown user;
+    /// `exists` if the id has another user or secret.
+    pub(crate) async fn restore_access_key(
+        &self,
+        caller: &Caller,
+        key: ExportedKey,
+    ) -> Result<KeyInfo> {
+        caller.ensure_admin("restore access keys")?;
+        let ExportedKey {
+            info,
+            secret,
+            parent,
+        } = key;
+        ensure_well_formed(&info.id, &secret)?;
+        if !parent.as_deref().is_none_or(key_id::is_valid) {
+            return Err(Error::usage("the id of the key's parent is not valid"));
+        }
+        self.cluster.catch_up_with_root().await?;
+        let id = info.id.clone();
+        let known = self.key_index.find(&self.cluster.view().cluster, &id);
+        if let Some((owner, _)) = known.filter(|(owner, _)| *owner != info.user) {
+            return Err(key_exists(&id, &format!("for {owner}")));
+        }
+        let mut info = info;
+        info.scope.admin = false;
+        info.created = info.created.min(self.env.clock.wall());
+        let (stored, stored_secret) = self.store_access_key(info, Some(&secret), parent).await?;
+        if stored_secret != secret {
+            return Err(key_exists(&id, "with another secret"));
         }
         Ok(stored)
     }
@@ -197,8 +258,7 @@ impl Auth {
         Ok(())
     }
 
-    /// Adds a key with this secret, or with a random one. Returns the key that the root group has
-    /// stored, which is an earlier one if the user has one with this id.
+    /// Like [`Auth::store_access_key`], for a key that the caller asks for.
     async fn add_access_key(
         &self,
         caller: &Caller,
@@ -206,9 +266,6 @@ impl Auth {
         secret: Option<&SecretKey>,
         new: NewKey,
     ) -> Result<(KeyInfo, SecretKey)> {
-        if new.prefix.exceeds_live_limits() {
-            return Err(Error::usage("the prefix of the access key is too long"));
-        }
         let name = new.user.as_ref().unwrap_or(&caller.user).clone();
         let mut parent = caller.key.as_ref().map(|key| key.id.clone());
         let mut may_be_admin = caller.admin;
@@ -226,6 +283,33 @@ impl Auth {
         self.cluster.catch_up_with_root().await?;
         let user = self.cluster.active_user(&name)?;
         let created = self.env.clock.wall();
+        let info = KeyInfo {
+            id,
+            user: name,
+            scope: scope_of(&new, may_be_admin && user.admin, created),
+            created,
+        };
+        self.store_access_key(info, secret, parent).await
+    }
+
+    /// Adds a key with this secret, or with a random one. Returns the key that the root group has
+    /// stored, which is an earlier one if the user has one with this id.
+    async fn store_access_key(
+        &self,
+        info: KeyInfo,
+        secret: Option<&SecretKey>,
+        parent: Option<String>,
+    ) -> Result<(KeyInfo, SecretKey)> {
+        let KeyInfo {
+            id,
+            user: name,
+            scope,
+            created,
+        } = info;
+        if scope.prefix.exceeds_live_limits() {
+            return Err(Error::usage("the prefix of the access key is too long"));
+        }
+        let user = self.cluster.active_user(&name)?;
         self.cluster.ca_state().ensure_contained()?;
         let ca = self.cluster.view().cluster.ca.clone();
         let cipher = self.access_key_cipher(&ca).await?;
@@ -236,7 +320,7 @@ impl Auth {
         let key = Box::new(AccessKey {
             sealed_secret: sealed.into(),
             id,
-            scope: scope_of(&new, may_be_admin && user.admin, created),
+            scope,
             created,
             parent,
         });
@@ -303,21 +387,29 @@ fn scope_of(new: &NewKey, admin: bool, created: WallTime) -> KeyScope {
     }
 }
 
-/// Checks the form of an id and a secret. The errors quote neither.
+fn key_exists(id: &str, how: &str) -> Error {
+    Error::new(Code::Exists, format!("access key {id} exists {how}"))
+        .hint("remove it first with `dfs key rm`")
+}
+
+/// Like [`ensure_well_formed`], for a key of another store.
 pub(crate) fn ensure_importable(id: &str, secret: &SecretKey) -> Result<()> {
-    const HINT: &str = "give the application a new key from `dfs key create`";
+    if key_id::is_generated(id) {
+        let error = Error::usage("an access key that dfs has generated cannot be imported");
+        return Err(error.hint(NEW_KEY_HINT));
+    }
+    ensure_well_formed(id, secret)
+}
+
+/// Checks the form of an id and a secret. The errors quote neither.
+fn ensure_well_formed(id: &str, secret: &SecretKey) -> Result<()> {
     if !key_id::is_valid(id) {
         let (least, most) = key_id::BYTES.into_inner();
         let why = format!(
             "an access key has {least} to {most} ASCII characters, without spaces or any of `{}`",
             key_id::SEPARATORS
         );
-        return Err(Error::usage(why).hint(HINT));
-    }
-    if key_id::is_generated(id) {
-        return Err(
-            Error::usage("an access key that dfs has generated cannot be imported").hint(HINT),
-        );
+        return Err(Error::usage(why).hint(NEW_KEY_HINT));
     }
     let secret = secret.expose();
     if !SECRET_BYTES.contains(&secret.len()) || secret.contains(char::is_control) {

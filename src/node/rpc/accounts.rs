@@ -51,6 +51,14 @@ impl Node {
                 let key = self.auth.import_access_key(caller, *key).await?;
                 Ok(AccountResponse::KeyImported(Box::new(key)))
             }
+            AccountRequest::ExportKeys => {
+                let keys = self.auth.export_access_keys(caller).await?;
+                Ok(AccountResponse::KeysExported(keys))
+            }
+            AccountRequest::RestoreKey(key) => {
+                let key = self.auth.restore_access_key(caller, *key).await?;
+                Ok(AccountResponse::KeyImported(Box::new(key)))
+            }
             AccountRequest::RemoveKey(id) => {
                 caller.admit_key_change(&self.env)?;
                 // Any user could otherwise fill the root group's log with long ids.

@@ -2,8 +2,8 @@
 //! result is a message for the operator.
 
 use crate::accounts::{
-    self, AccountRequest, AccountResponse, CallerInfo, GroupMembers, ImportedKey, KeyInfo, NewKey,
-    UserChange,
+    self, AccountRequest, AccountResponse, CallerInfo, ExportedKey, GroupMembers, ImportedKey,
+    KeyInfo, NewKey, UserChange,
 };
 use crate::admin::control::{self, ControlRequest, ControlResponse, NodeChange, SettingsInfo};
 use crate::admin::doctor::NodeFacts;
@@ -109,6 +109,8 @@ calls! {
     Keys { user: Option<String> } -> Vec<KeyInfo> { Keys(keys) => keys }
     CreateKey(key: NewKey) -> (KeyInfo, SecretKey) { KeyCreated(key, secret) => (*key, secret) }
     ImportKey(key: Box<ImportedKey>) -> KeyInfo { KeyImported(key) => *key }
+    ExportKeys -> Vec<ExportedKey> { KeysExported(keys) => keys }
+    RestoreKey(key: Box<ExportedKey>) -> KeyInfo { KeyImported(key) => *key }
     CurrentCa -> CaGeneration { CurrentCa(generation) => generation }
     Reissue(request: Bytes) -> Reissued { Reissued(reissued) => reissued }
     RemoveKey(id: String) -> () { KeyRemoved => () }

@@ -473,7 +473,9 @@ fn of_object(ObjectOp { path, step, .. }: &ObjectOp) -> OpFacts<'_> {
         ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit => on_marker(Space::NotNeeded),
         ObjectStep::DeleteBucket => clearing(path, Space::NotNeeded, Audit::IfDenied),
         ObjectStep::Version(_, step) => match step {
-            VersionStep::SetAcl(_) => on_object(path, Space::NotNeeded, Audit::Always),
+            VersionStep::SetAcl(_) | VersionStep::CopyAcl(..) => {
+                on_object(path, Space::NotNeeded, Audit::Always)
+            }
             VersionStep::SetXattr { .. } => on_object(path, Space::NotNeeded, Audit::IfDenied),
             VersionStep::Erase { .. }
             | VersionStep::Expire { .. }

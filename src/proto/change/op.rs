@@ -4,7 +4,7 @@
 mod attrs;
 mod posix;
 
-pub use attrs::{AttrChanges, ModeChange, XattrChange};
+pub use attrs::{AttrChanges, ModeChange, SourceAttrs, XattrChange};
 pub use posix::PosixOptions;
 
 use crate::change::data::Data;

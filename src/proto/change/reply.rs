@@ -86,7 +86,7 @@ pub enum Effect {
         is_null: bool,
     },
     /// An operation on an object has added a delete marker, or erased a version or a marker. The
-    /// output has its content ETag.
+    /// output has its [stable id](dfs_core::types::FileInfo::stable_id).
     RemovedVersion {
         is_marker: bool,
         is_null: bool,

@@ -2,8 +2,10 @@
 //! never reorder. `docs/design/metadata/versioning.md` has the rules.
 
 use bytes::Bytes;
-use dfs_access::CannedAcl;
-use dfs_core::types::{DfsPath, FileVersion, Precondition, RetentionMode, Timestamp};
+use dfs_access::{CannedAcl, Superseded, User};
+use dfs_core::types::{
+    DfsPath, ETag, FileId, FileVersion, Precondition, RetentionMode, Timestamp, Uid,
+};
 use serde::{Deserialize, Serialize};
 
 /// What [`ObjectStep::Version`](crate::ObjectStep::Version) does.
@@ -37,6 +39,45 @@ pub enum VersionStep {
     },
     /// Publishes the version or, with `None`, makes it private.
     SetAcl(Option<NewPublicAcl>),
+    /// Publishes a copy with the rights of the user who has published its source. Only for administrators.
+    CopyAcl(NewPublicAcl, User),
+}
+
+/// A version or delete marker of a backup. Only administrators restore one, and only in a versioned tree.
+///
+/// The precondition of its write is about the latest version of the name, even if that is a marker:
+/// `Absent` or `Matches`. The version inherits no attribute, and gets no default retention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredVersion {
+    /// Its [`RestoredId`](dfs_core::types::RestoredId). It gets the number in that.
+    pub id: ETag,
+    /// It has the id `null` too.
+    pub is_null: bool,
+    /// It is a delete marker, and the body is a list of no edits.
+    pub is_marker: bool,
+    pub place: VersionPlace,
+    /// The file of the version before or after it, if it is of the same one. `None`: it gets a new id.
+    pub file: Option<FileId>,
+    pub author: Uid,
+    /// See [`ChargedTo`](dfs_core::types::ChargedTo).
+    pub charged_to: Option<Uid>,
+    /// A time in the future counts as the present.
+    pub committed: Timestamp,
+    /// Its retention may have ended.
+    pub lock: NewLock,
+    /// Only an administrator may release its legal hold.
+    pub is_held_by_admin: bool,
+}
+
+/// Where a [`RestoredVersion`] goes among the versions of its name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VersionPlace {
+    /// It becomes the latest. The name must not have used its number, or a higher one.
+    Latest,
+    /// It becomes the latest, and the only other version is erased.
+    Replacement,
+    /// It becomes an old version with this record, and is never current meanwhile.
+    Old(Superseded),
 }
 
 /// A public ACL that a client requests for an object.

@@ -239,6 +239,10 @@ fn of_account(request: &AccountRequest) -> RequestFacts<'static> {
         R::RemoveKey(_) | R::ImportKey(_) => admin_change(WriteAll),
         R::CurrentCa => pathless(CallKind::Hello, WriteAll).costs(RequestCost::Free),
         R::Reissue(_) => admin_change(CERTIFICATE),
+        // One leaked key must not yield all. The audit log records an export like a change.
+        R::ExportKeys | R::RestoreKey(_) => {
+            admin_change(KeyAccess::Never("back up or restore access keys"))
+        }
     }
 }
 

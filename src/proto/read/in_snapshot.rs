@@ -24,6 +24,14 @@ impl InSnapshot {
     }
 }
 
+/// The number of old versions that a file had in a versioned tree, if any. Only a snapshot's listing has it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OldVersionCount(pub u32);
+
+impl Extension for OldVersionCount {
+    const TAG: u16 = 105;
+}
+
 /// Returns the snapshot that these attributes were read from; `None` for the live tree and for
 /// `.snap` itself.
 pub fn snapshot_of(attrs: &Attrs) -> Option<SnapshotId> {

@@ -17,7 +17,8 @@ use crate::versioning::tree;
 use dfs_access::{Action, Details, DocumentKind, Subject};
 use dfs_core::error::{AccessReason, Invalid, Reason};
 use dfs_core::types::{
-    DfsPath, DirOrigin, Inode, Kind, Policy, PolicyAction, Precondition, QuotaChange, Versioning,
+    DfsPath, DirOrigin, Inode, Kind, Policy, PolicyAction, Precondition, QuotaChange, Timestamp,
+    Versioning,
 };
 use dfs_proto::{AdminStep, AttrChanges, Effect, LifecycleRecord, OpOutput};
 
@@ -233,12 +234,23 @@ pub(crate) fn change_file(
     changes: &AttrChanges,
 ) -> StepResult<bool> {
     let mut entry = found.entry.clone();
-    let (Entry::File { inode, file, .. }, Some(before)) = (&mut entry, found.entry.file()) else {
+    let (
+        Entry::File {
+            inode,
+            old_versions,
+            file,
+        },
+        Some(before),
+    ) = (&mut entry, found.entry.file())
+    else {
         return reject(Reason::IsDir);
     };
-    if !attrs::apply(batch, caller, &mut file.attrs, before.kind(), changes)? {
+    let is_changed = attrs::apply(batch, caller, &mut file.attrs, before.kind(), changes)?;
+    let earliest = (*old_versions == 0).then_some(Timestamp::MIN);
+    if !attrs::apply_source(file, changes, earliest) && !is_changed {
         return Ok(false);
     }
+    file.attrs.ctime = caller.wall;
     file.attr_changes += 1;
     versions::drop_replaced_xattrs(batch, *inode, before, &file.attrs)?;
     let change = LoggedChange::Attributes;

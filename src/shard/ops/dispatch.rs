@@ -50,8 +50,9 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             attrs,
             ..
         } => dirs::mkdir(batch, caller, path, *parents, attrs),
-        Op::Write(op) => match &op.body {
-            Body::Rewrite { data, compression } => {
+        Op::Write(op) => match (&op.body, op.attrs.restored_version()) {
+            (_, Some(version)) => objects::restore_version(batch, caller, op, version),
+            (Body::Rewrite { data, compression }, None) => {
                 rewrite::rewrite(batch, caller, op, data, *compression)
             }
             _ => write::write(batch, caller, op),

@@ -5,10 +5,13 @@ use crate::state::caller::Caller;
 use crate::state::permission::{ancestors_of_root, enforce, require, verdict};
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
-use dfs_access::{Action, Details, DocumentKind, PublicObject, Rule, Subject};
+use dfs_access::{Action, Details, DocumentKind, PublicObject, Rule, Subject, User};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, FileInfo, PolicyAction};
 use dfs_proto::NewPublicAcl;
+
+/// The groups that the author of a copied ACL may have, because its version stores them.
+const AUTHOR_GROUPS_MAX: usize = 1_024;
 
 /// Returns the field that publishes a subject, if the caller may. The subject of a new content is its name.
 pub(crate) fn publish(
@@ -73,6 +76,33 @@ pub(crate) fn replace(
     let public = publish(batch, caller, Some(location), subject, details, wanted)?;
     file.attrs.extensions.set(&public);
     ensure_read_not_forbidden(batch, caller, Some(location), subject)
+}
+
+/// Makes a published version lend the rights of `author` instead of those of the caller, who must be an
+/// administrator.
+pub(crate) fn set_author(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    file: &mut FileInfo,
+    author: &User,
+) -> StepResult<()> {
+    let details = Details::default();
+    require(
+        batch,
+        caller,
+        Action::Administer,
+        location,
+        Subject::Name,
+        details,
+    )?;
+    let public = file.attrs.extensions.get::<PublicObject>();
+    let public = public.filter(|_| author.groups.len() <= AUTHOR_GROUPS_MAX);
+    file.attrs.extensions.set(&PublicObject {
+        author: author.clone(),
+        ..public.ok_or(Reason::Invalid(Invalid::Payload))?
+    });
+    Ok(())
 }
 
 /// Rejects a caller who would evade a Deny or the key's scope by publishing what exists. As in AWS, an

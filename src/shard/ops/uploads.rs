@@ -19,10 +19,13 @@ use crate::state::permission;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::usage::{Direction, Scope};
+use crate::versioning::markers;
 use bytes::Bytes;
 use dfs_access::{Action, Details, Rule, Subject};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{ChargedTo, DfsPath, ETag, Extensions, Extent, Precondition, UploadId};
+use dfs_core::types::{
+    ChargedTo, DfsPath, ETag, Extensions, Extent, FileInfo, Precondition, UploadId,
+};
 use dfs_proto::{Effect, OpOutput, Origin, Staged, UploadRef};
 
 /// A decoded upload with its key and stored bytes.
@@ -41,8 +44,18 @@ pub(crate) fn reserve(
     precondition: Precondition,
 ) -> StepResult<OpOutput> {
     let location = access::target(batch, caller, path)?;
-    let request = WriteRequest::reservation(precondition, false);
-    writable::find(batch, caller, &location, request)?;
+    // An administrator restores versions behind a marker, even if a directory has their name.
+    let is_behind_marker = match precondition {
+        Precondition::Matches(etag) if caller.user.admin => markers::find_at(batch, &location)?
+            .is_some_and(|marker| marker.row.entry.file().map(FileInfo::etag) == Some(etag)),
+        _ => false,
+    };
+    if is_behind_marker {
+        writable::continue_upload(batch, caller, &location)?;
+    } else {
+        let request = WriteRequest::reservation(precondition, false);
+        writable::find(batch, caller, &location, request)?;
+    }
     reserve_at(batch, caller, &location, id)
 }
 

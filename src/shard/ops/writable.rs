@@ -165,6 +165,7 @@ fn of_content(changes: &AttrChanges) -> AttrChanges {
     AttrChanges {
         mtime: changes.mtime,
         xattrs: changes.xattrs.clone(),
+        source: changes.source.clone(),
         ..AttrChanges::default()
     }
 }

@@ -1,6 +1,7 @@
 //! Pure: applies `Op::Write`, which creates a file or makes its next version.
 
-mod body;
+pub(super) mod body;
+pub(super) mod content;
 
 use crate::links;
 use crate::ops::attrs::change_file;
@@ -18,29 +19,19 @@ use crate::versioning::chain::VersionChain;
 use crate::versioning::supersede::NewVersion;
 use crate::versioning::{markers, object_lock, supersede, tree};
 use body::{has_checksum, object_fields, only_appends, validate_special};
+use content::{NewContent, is_equal, whole_content};
+use dfs_access::lifecycle::last_modified;
 use dfs_access::{Acls, Action, STICKY, Subject};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{
-    Attrs, ChargedTo, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation,
-    ImportedFrom, Kind, MultipartUpload, Precondition, SET_ID_BITS, Special, Xattrs,
+    Attrs, ChargedTo, ChunkHash, Extensions, FileId, FileInfo, FileVersion, Generation,
+    ImportedFrom, Kind, MultipartUpload, Precondition, SET_ID_BITS, Timestamp, Xattrs,
 };
 use dfs_proto::{
     AttrChanges, Body, Data, Edit, Effect, NewLock, NewPublicAcl, OpOutput, Target, Write,
     XattrChange,
 };
 use std::borrow::Cow;
-
-/// The content that a write asks for, before it is stored.
-enum NewContent {
-    Regular {
-        draft: Draft,
-        packing: Packing,
-        hash: Option<ChunkHash>,
-        /// See [`NewVersion::shared_bytes`].
-        shared_bytes: u64,
-    },
-    Special(Special),
-}
 
 /// A write whose target is resolved and whose precondition holds.
 struct Writer<'a> {
@@ -212,25 +203,6 @@ pub(crate) fn draft_of(
     draft.resize(batch, staged.size)?;
     draft.append(rest)?;
     Ok(draft)
-}
-
-/// Returns a content that replaces all of a file. Verifies its hash if that is possible here.
-fn whole_content(
-    batch: &mut WriteBatch<'_>,
-    draft: Draft,
-    hash: Option<ChunkHash>,
-) -> StepResult<NewContent> {
-    if let Some(claimed) = hash
-        && draft.hash(batch)?.is_some_and(|actual| actual != claimed)
-    {
-        return reject(Reason::HashMismatch);
-    }
-    Ok(NewContent::Regular {
-        draft,
-        packing: Packing::Full,
-        hash,
-        shared_bytes: 0,
-    })
 }
 
 impl Writer<'_> {
@@ -426,27 +398,7 @@ impl Writer<'_> {
         records: ContentWriter,
         new: NewContent,
     ) -> StepResult<FileInfo> {
-        let (size, hash, content) = match new {
-            NewContent::Regular {
-                draft,
-                packing,
-                hash,
-                ..
-            } => {
-                let size = draft.size();
-                let content = records.store_content(batch, draft, packing)?;
-                let has_holes = content.pages().is_some_and(|pages| pages.hole_bytes() > 0);
-                let hash = hash.filter(|_| size > 0 && !has_holes);
-                (size, hash, content)
-            }
-            NewContent::Special(special) => {
-                let size = match &special {
-                    Special::Symlink(target) => target.len() as u64,
-                    _ => 0,
-                };
-                (size, None, Content::Special(special))
-            }
-        };
+        let (size, hash, content) = new.store(batch, records)?;
         let mut attrs = self.base_attrs(id);
         let changes = self.changes(batch, &attrs)?;
         let is_edit =
@@ -467,7 +419,7 @@ impl Writer<'_> {
             None => drop(attrs.extensions.take::<Generation>()),
         }
 
-        Ok(FileInfo {
+        let mut file = FileInfo {
             attrs,
             version,
             incarnation: batch.header().incarnation,
@@ -477,7 +429,10 @@ impl Writer<'_> {
             size,
             content_hash: hash,
             content,
-        })
+        };
+        let earliest = current.map_or(Timestamp::MIN, last_modified);
+        attrs::apply_source(&mut file, self.attrs, Some(earliest));
+        Ok(file)
     }
 
     /// Returns the attributes of the new version before the write's own changes.
@@ -512,24 +467,6 @@ impl Writer<'_> {
             default_mode
         };
         attrs
-    }
-}
-
-/// Returns whether a file has this content already: by hash if both have one, or else by extents.
-fn is_equal(batch: &mut WriteBatch<'_>, current: &FileInfo, new: &NewContent) -> StepResult<bool> {
-    match new {
-        NewContent::Special(special) => {
-            Ok(matches!(&current.content, Content::Special(same) if same == special))
-        }
-        NewContent::Regular { draft, hash, .. } => {
-            if current.kind() != Kind::File || current.size != draft.size() {
-                return Ok(false);
-            }
-            match hash.zip(current.hash()) {
-                Some((new, current)) => Ok(new == current),
-                None => draft::of_file(batch, current)?.equals(batch, draft),
-            }
-        }
     }
 }
 

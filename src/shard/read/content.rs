@@ -15,7 +15,7 @@ use crate::state::content::{blobs, draft, pages, released};
 use crate::versioning::chain::VersionChain;
 use crate::versioning::markers;
 use dfs_access::policy::Fact;
-use dfs_access::{Action, Rule, Subject, TAGS_XATTR};
+use dfs_access::{Action, Rule, Subject, Superseded, TAGS_XATTR};
 use dfs_core::error::{Reason, Result, VersioningReason};
 use dfs_core::types::{
     BlobId, Content, DfsPath, Extent, FileInfo, FileVersion, GroupId, PageId, PageRef, Revision,
@@ -115,7 +115,14 @@ impl UserView<'_> {
                 && (access.reads_metadata() || access.may(Action::ReadTags, subject)?),
             others: true,
         };
+        let superseded = file.attrs.extensions.get::<Superseded>();
         let mut file = access.shown_file(file)?;
+        if let Some(mut record) = superseded {
+            if !self.user.admin {
+                record = record.without_past(access.path, access.ancestors);
+            }
+            file.attrs.extensions.set(&record);
+        }
         if id.is_some() && chain.is_versioned() {
             file.attrs.extensions.set(&chain.latest.history());
         }

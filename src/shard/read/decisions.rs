@@ -243,9 +243,9 @@ impl<'a> PathAccess<'a> {
                 .may(Action::ReadLegalHold, Subject::File(&file))?
         {
             file.attrs.extensions.take::<LegalHold>();
+            file.attrs.extensions.take::<HeldByAdmin>();
         }
         file.attrs.extensions.take::<Superseded>();
-        file.attrs.extensions.take::<HeldByAdmin>();
         if self.has_policy(Subject::Name) {
             file.attrs.extensions.set(&UnderPolicy);
         }

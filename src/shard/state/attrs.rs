@@ -9,10 +9,12 @@ use crate::state::resolve::EntryLocation;
 use crate::state::tags;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::work_limits::bytes_as_extents;
+use dfs_access::lifecycle::last_modified;
 use dfs_access::{AclChange, AclKind, Acls, Action, Details, Role, SET_GID, Subject, TAGS_XATTR};
 use dfs_core::error::{AclReason, Invalid, Reason};
 use dfs_core::types::{
-    AccessTime, Attrs, ChargedTo, Extensions, FileId, Kind, MODE_BITS, SET_ID_BITS, Xattrs,
+    AccessTime, Attrs, ChargedTo, Extensions, FileId, FileInfo, ImportedFrom, Kind, MODE_BITS,
+    S3Checksum, SET_ID_BITS, Timestamp, Xattrs,
 };
 use dfs_proto::{AttrChanges, ModeChange, XattrChange};
 
@@ -81,6 +83,15 @@ pub(crate) fn authorize(
             Action::SetTimes
         };
         need(action, details)?;
+    }
+    if changes.source.is_some() {
+        // Otherwise only a write of the content claims an ETag or a time.
+        need(Action::SetTimes, details)?;
+        let as_owner = Details {
+            owner_overrides: true,
+            ..details
+        };
+        need(Action::Write, as_owner)?;
     }
     let Some(change) = changes.xattrs.as_deref() else {
         return Ok(());
@@ -221,6 +232,32 @@ pub(crate) fn apply(
         attrs.ctime = caller.wall;
     }
     Ok(is_changed)
+}
+
+/// Gives a regular file those attributes of its source that it lacks, and returns whether there are any.
+/// It takes no time before `earliest`, or `If-Modified-Since` would miss the change; with `None`, no time at all.
+pub(crate) fn apply_source(
+    file: &mut FileInfo,
+    changes: &AttrChanges,
+    earliest: Option<Timestamp>,
+) -> bool {
+    let Some(source) = changes
+        .source
+        .as_ref()
+        .filter(|_| file.kind() == Kind::File)
+    else {
+        return false;
+    };
+    let shown = last_modified(file);
+    let fields = &mut file.attrs.extensions;
+    let checksum = source.checksum.filter(|_| !fields.contains::<S3Checksum>());
+    let imported_from = source.imported_from.filter(|it| {
+        let is_in_order = earliest.is_some_and(|earliest| earliest <= it.modified);
+        is_in_order && it.modified < shown && !fields.contains::<ImportedFrom>()
+    });
+    checksum.inspect(|it| fields.set(it));
+    imported_from.inspect(|it| fields.set(it));
+    checksum.is_some() || imported_from.is_some()
 }
 
 /// Applies the changes of ACLs. Returns whether they set the permission bits too.

@@ -5,6 +5,7 @@ use crate::schema::keys;
 use crate::schema::records::{Entry, LoggedChange};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
+use crate::state::content::blobs;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::trash::StoredDeletion;
 use crate::state::write_batch::WriteBatch;
@@ -12,7 +13,7 @@ use crate::state::{changelog, checksum, entries, leases, resolve, versions};
 use crate::versioning::markers;
 use dfs_access::mode_within;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{FileInfo, FileVersion, Inode, Kind, VersionHistory, VersionId};
+use dfs_core::types::{BlobId, FileInfo, FileVersion, Inode, Kind, VersionHistory, VersionId};
 use dfs_store::KeyspaceRead;
 
 /// Version numbers that cost one unit of the work budget. They are computed, not read.
@@ -126,7 +127,7 @@ impl VersionChain {
         let number = self.numbers().take_while(|number| *number >= wanted).last();
         let file = number.map(|number| self.read(view, number)).transpose()?;
         Ok(file.filter(|file| match id {
-            Some(VersionId::ETag(etag)) => file.etag() == etag || file.content_etag() == etag,
+            Some(VersionId::ETag(etag)) => file.has_id(etag),
             _ => file.version == wanted,
         }))
     }
@@ -216,6 +217,24 @@ impl VersionChain {
         kept.push(versions::number_after(self.latest.version, &self.latest));
         versions::set_gaps(&mut self.latest, &kept);
         self.erase(batch, &self.latest.clone())
+    }
+
+    /// Gives the versions before `number` a copy of the extended attributes in `blob`, as far as they share it.
+    pub fn copy_xattrs_before(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        number: FileVersion,
+        blob: BlobId,
+    ) -> StepResult<()> {
+        let copy = blobs::add(batch, blobs::get(batch, blob)?)?;
+        for older in self.numbers().skip_while(|it| *it >= number) {
+            let mut file = self.read(batch, older)?;
+            if file.attrs.xattrs.replace(copy) != Some(blob) {
+                break;
+            }
+            versions::replace_old(batch, self.inode, file)?;
+        }
+        Ok(())
     }
 
     /// Replaces a version with one that has other attributes.

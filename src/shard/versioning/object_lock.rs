@@ -22,7 +22,7 @@ use dfs_access::{Action, Details, HeldByAdmin, Subject};
 use dfs_core::error::{Result, VersioningReason};
 use dfs_core::limits::RETENTION_MS_MAX;
 use dfs_core::types::{FileInfo, Inode, LegalHold, Retention, RetentionMode, ShardTime, Timestamp};
-use dfs_proto::{NewLock, NewRetention};
+use dfs_proto::{NewLock, NewRetention, RestoredVersion};
 use dfs_store::KeyspaceRead;
 
 /// Rows and versions that one search below a directory reads: about an eighth of the work budget.
@@ -240,6 +240,33 @@ pub(crate) fn lock_new_version(
     }
     if lock.legal_hold {
         set_legal_hold(caller, file, true);
+    }
+    Ok(())
+}
+
+/// Gives a restored version the lock that it had. Only the ceilings limit that.
+pub(crate) fn restore_lock(
+    batch: &WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    file: &mut FileInfo,
+    version: &RestoredVersion,
+) -> StepResult<()> {
+    if version.lock != NewLock::default() {
+        ensure_enabled(location)?;
+    }
+    let fields = &mut file.attrs.extensions;
+    if let Some(retention) = version.lock.retention {
+        if retention.duration_ms > 0 || retention.until > caller.wall {
+            settings::ensure_retention_within(caller, location, retention)?;
+        }
+        fields.set(&start(batch, retention)?);
+    }
+    if version.lock.legal_hold {
+        fields.set(&LegalHold);
+        if version.is_held_by_admin {
+            fields.set(&HeldByAdmin);
+        }
     }
     Ok(())
 }

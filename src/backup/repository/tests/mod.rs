@@ -3,6 +3,7 @@
 mod corruption;
 mod faults;
 mod formats;
+mod histories;
 mod host;
 mod hostile;
 mod locks;

@@ -5,12 +5,12 @@ use crate::api::error::is_transient;
 use crate::client::Client;
 use crate::local::{Dir, Entry, ExpectedFile};
 use crate::sync::report::{SyncChange, SyncProgress, SyncReport};
-use crate::sync::restore::compare::is_copy;
 use crate::transfer::owners::OwnerMap;
 use crate::transfer::report::NotKept;
 use crate::transfer::restore::{
     RestoreContent, RestoreEntry, RestoreOptions, RestoreTree, differs_error, run_jobs,
 };
+use crate::upload::compare::is_copy;
 use dfs_access::Acls;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
@@ -131,6 +131,9 @@ impl<'a> DryRun<'a> {
         let mut entries = Vec::new();
         let mut paths = Vec::new();
         for entry in batch {
+            if entry.as_ref().is_ok_and(RestoreEntry::is_deleted) {
+                continue;
+            }
             match entry.and_then(|entry| Ok((entry.path_below(to)?, entry))) {
                 Ok((path, entry)) => {
                     paths.push(path);

@@ -2,11 +2,9 @@
 //! files that are equal, and the cluster recognises the chunks of an unfinished one.
 //! `compare` decides which files are equal, and `dry_run` only reports.
 
-mod compare;
 mod dry_run;
 
 use crate::client::Files;
-use crate::sync::restore::compare::is_copy;
 use crate::transfer::owners::OwnerMap;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{NotKept, TreeReport};
@@ -15,6 +13,7 @@ use crate::transfer::restore::{
     read_contents, run_jobs,
 };
 use crate::upload::attrs::CopiedAttrs;
+use crate::upload::compare::is_copy;
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::source::UploadSource;
 use crate::upload::tree::markers::{delete_marker, put_marker};
@@ -107,7 +106,16 @@ impl TreeRestore<'_> {
     /// Compares a batch with the cluster, creates its directories, and returns the files to write.
     async fn plan(&self, batch: Vec<Result<RestoreEntry>>) -> Result<Vec<Job>> {
         let mut entries = Vec::with_capacity(batch.len());
+        let mut versioned = Vec::new();
         for entry in batch {
+            match entry {
+                Ok(entry) if entry.history.is_some() && self.options.archive => {
+                    versioned.push(entry);
+                    continue;
+                }
+                Ok(entry) if entry.is_deleted() => continue,
+                _ => {}
+            }
             match entry.and_then(|entry| self.translate(entry)) {
                 Ok(entry) => entries.extend(entry),
                 Err(error) => self.tree.fail(error)?,
@@ -130,8 +138,26 @@ impl TreeRestore<'_> {
             }
         }
         self.make_dirs(dirs).await?;
+        let names = versioned.iter().map(|it| self.write_history(it).boxed());
+        futures::future::try_join_all(Vec::from_iter(names)).await?;
         let files = self.select_files(files).await?;
         Ok(in_jobs(files, client.embedded_bytes_max()))
+    }
+
+    async fn write_history(&self, entry: &RestoreEntry) -> Result<()> {
+        let path = entry.path_below(self.root)?;
+        let overwrite = self.options.overwrite;
+        let writer = self.tree.writer;
+        let restored =
+            writer.restore_history(&path, entry, &self.store, &self.owners, overwrite, false);
+        match restored.await {
+            Ok(_) if entry.is_deleted() => {}
+            Ok(report) => self
+                .tree
+                .record_existing(entry.kind(), entry.size(), report.not_kept),
+            Err(error) => self.tree.fail(error)?,
+        }
+        Ok(())
     }
 
     /// Gives an entry its path and its owner in the cluster. `None` below a rejected directory.

@@ -85,7 +85,7 @@ pub(crate) fn shown_id(file: &FileInfo, named: Option<VersionId>) -> Option<Stri
     Some(
         match named.or_else(|| is_versioned.then(|| file.version_id()))? {
             VersionId::ETag(native) => version_id(native, false),
-            id => version_id(file.content_etag(), id == VersionId::Null),
+            id => version_id(file.stable_id(), id == VersionId::Null),
         },
     )
 }

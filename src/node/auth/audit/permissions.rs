@@ -45,6 +45,7 @@ pub(super) fn describe(op: &Op, action: &mut Action) {
 fn changes_of(op: &Op) -> Option<&AttrChanges> {
     let attrs = match op {
         Op::SetAttrs { attrs, .. } => attrs,
+        Op::Write(write) if write.attrs.restored_version().is_some() => return Some(&write.attrs),
         Op::Write(write) if write.precondition != Precondition::Absent => &write.attrs,
         _ => return None,
     };
@@ -60,6 +61,7 @@ fn s3_acl_of(op: &Op) -> Option<&'static str> {
             ObjectStep::Put(put) => put.acl.map(name),
             ObjectStep::PutDirMarker { acl, .. } => acl.map(name),
             ObjectStep::Version(_, VersionStep::SetAcl(acl)) => Some(acl.map_or("private", name)),
+            ObjectStep::Version(_, VersionStep::CopyAcl(acl, _)) => Some(name(*acl)),
             _ => None,
         },
         Op::Multipart(op) => match &op.step {

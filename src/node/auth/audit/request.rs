@@ -120,7 +120,10 @@ fn change(op: &Op) -> Action {
     let named = Action::new;
     let mut action = match op {
         Op::Mkdir { .. } => named("mkdir"),
-        Op::Write(_) => named("write"),
+        Op::Write(write) => match write.attrs.restored_version() {
+            Some(version) => versioning::of_restore(version),
+            None => named("write"),
+        },
         Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) => named("upload"),
         Op::Multipart(op) => match op.step {
             MultipartStep::Complete(..) => named("write"),
@@ -251,6 +254,12 @@ fn account(request: &AccountRequest) -> Action {
         AccountRequest::Keys { user } => Action::new("key ls").with(json!({"user": user})),
         AccountRequest::CreateKey(new) => new_key("key create", &access_key_id(&new.nonce), new),
         AccountRequest::ImportKey(key) => new_key("key import", &key.id, &key.new),
+        AccountRequest::ExportKeys => Action::act("key export", json!({})),
+        AccountRequest::RestoreKey(key) => {
+            let id = key_id::is_valid(&key.info.id).then_some(&key.info.id);
+            let args = json!({"key": id, "user": key.info.user});
+            Action::act("key restore", args).at(&key.info.scope.prefix)
+        }
         // The command line and the HTTP API send only an id that they have found in the list.
         AccountRequest::RemoveKey(id) => Action::act("key rm", json!({"key": id})),
         AccountRequest::CheckKey { id, .. } => Action::new("key check").claiming(id),

@@ -2,7 +2,7 @@
 
 use crate::auth::audit::event::{Action, time_text};
 use dfs_core::types::{VersionId, Versioning};
-use dfs_proto::VersionStep;
+use dfs_proto::{RestoredVersion, VersionStep};
 use serde_json::{Value, json};
 
 const ERASE: &str = "version erase";
@@ -29,7 +29,7 @@ pub(super) fn of_step(id: Option<VersionId>, step: &VersionStep) -> Action {
             bypass_governance, ..
         } => return of_erasure(id, bypass_governance),
         VersionStep::SetXattr { .. } => return Action::new("attributes set").with(args),
-        VersionStep::SetAcl(_) => "s3:PutObjectAcl",
+        VersionStep::SetAcl(_) | VersionStep::CopyAcl(..) => "s3:PutObjectAcl",
         // Any client can send this step, so it must not be a way to erase without a record.
         VersionStep::Expire { .. } => EXPIRE,
         VersionStep::SetLegalHold(true) => HOLD,
@@ -45,6 +45,18 @@ pub(super) fn of_step(id: Option<VersionId>, step: &VersionStep) -> Action {
         }
     };
     Action::act(name, args)
+}
+
+/// Describes the restore of a version. It is recorded with the changes of permissions, because a million
+/// of them must not push out the acts of administrators.
+pub(super) fn of_restore(version: &RestoredVersion) -> Action {
+    let retention = version.lock.retention;
+    Action::new("version restore").with(json!({
+        "version": version.id.to_string(),
+        "committed": time_text(version.committed.wall_time()),
+        "until": retention.map(|it| time_text(it.until.wall_time())),
+        "legal_hold": version.lock.legal_hold,
+    }))
 }
 
 /// Describes a delete by version id.

@@ -1,8 +1,11 @@
 //! The changes of attributes that an operation can carry.
 
+use crate::change::version::RestoredVersion;
 use bytes::Bytes;
 use dfs_access::{Acl, AclChange, AclChanges, AclKind, Acls};
-use dfs_core::types::{Attrs, Gid, Kind, MODE_BITS, Timestamp, Uid, Xattrs};
+use dfs_core::types::{
+    Attrs, Gid, ImportedFrom, Kind, MODE_BITS, S3Checksum, Timestamp, Uid, Xattrs,
+};
 use serde::{Deserialize, Serialize};
 
 /// The attributes to change; the default changes none. Changing the owner or group of a regular
@@ -19,6 +22,20 @@ pub struct AttrChanges {
     pub acls: Option<Box<AclChanges>>,
     /// The permission bits that a new entry loses, unless its directory has a default ACL.
     pub umask: u16,
+    /// For the copy of a file.
+    pub source: Option<Box<SourceAttrs>>,
+}
+
+/// What a copy takes over from its source, beyond the attributes of POSIX. An existing version gets only
+/// what it lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceAttrs {
+    /// The S3 ETag. It is the writer's claim.
+    pub checksum: Option<S3Checksum>,
+    /// The `Last-Modified` of S3. It is ignored where it could make that of the name go back.
+    pub imported_from: Option<ImportedFrom>,
+    /// Makes a [`Write`](crate::Write) restore a version. Other operations ignore it.
+    pub version: Option<RestoredVersion>,
 }
 
 impl AttrChanges {
@@ -40,6 +57,11 @@ impl AttrChanges {
         }
         *changes.acls.insert(Box::default()).get_mut(kind) = AclChange::Replace(acl);
         changes
+    }
+
+    /// Returns the version that a write with these changes restores.
+    pub fn restored_version(&self) -> Option<&RestoredVersion> {
+        self.source.as_ref()?.version.as_ref()
     }
 
     /// Makes it give an entry exactly these ACLs.

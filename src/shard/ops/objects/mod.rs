@@ -5,6 +5,7 @@
 //! - `documents`: the documents of a bucket.
 //! - `markers`: the keys that end in `/`.
 //! - `versions`: erases, expires and locks single versions.
+//! - `restore`: restores the versions of a backup.
 //! - `prune`: drops the implicit directories that hold nothing.
 
 mod change;
@@ -12,9 +13,11 @@ mod documents;
 mod markers;
 mod paths;
 mod prune;
+mod restore;
 mod versions;
 
 pub(crate) use change::apply;
 pub(crate) use documents::set_document;
 pub(crate) use paths::{clear_hidden, is_versioned, target};
 pub(crate) use prune::prune_dirs;
+pub(crate) use restore::restore_version;

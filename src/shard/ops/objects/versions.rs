@@ -14,7 +14,7 @@ use crate::state::{attrs, leases, permission, resolve, versions};
 use crate::versioning::chain::{ChainRow, VersionChain};
 use crate::versioning::{markers, object_lock, rights, supersede, tree};
 use bytes::Bytes;
-use dfs_access::{Action, Details, Subject};
+use dfs_access::{Action, Details, Subject, User};
 use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{FileInfo, Kind, Precondition, SET_ID_BITS, VersionId};
 use dfs_proto::{
@@ -100,7 +100,10 @@ pub(super) fn apply(
             selected.store(batch, caller, file)
         }
         VersionStep::SetLegalHold(is_held) => selected.set_legal_hold(batch, caller, is_held),
-        VersionStep::SetAcl(acl) => selected.set_acl(batch, caller, acl),
+        VersionStep::SetAcl(acl) => selected.set_acl(batch, caller, acl, None),
+        VersionStep::CopyAcl(acl, ref author) => {
+            selected.set_acl(batch, caller, Some(acl), Some(author))
+        }
         VersionStep::SetXattr {
             ref name,
             ref value,
@@ -239,7 +242,7 @@ impl Selected<'_> {
             is_null: chain.latest.history().null == Some(file.version),
         };
         let output = OpOutput {
-            etag: file.content_etag(),
+            etag: file.stable_id(),
             effect,
         };
         if chain.old_versions == 0 {
@@ -359,6 +362,7 @@ impl Selected<'_> {
         batch: &mut WriteBatch<'_>,
         caller: &Caller<'_>,
         acl: Option<NewPublicAcl>,
+        author: Option<&User>,
     ) -> StepResult<OpOutput> {
         let file = &self.file;
         let guard = &self.chain.guard_of(batch, file)?;
@@ -369,6 +373,9 @@ impl Selected<'_> {
         };
         let mut changed = self.with_content()?;
         public_acl::replace(batch, caller, self.location, subject, &mut changed, acl)?;
+        if let Some(author) = author {
+            public_acl::set_author(batch, caller, self.location, &mut changed, author)?;
+        }
         self.store(batch, caller, changed)
     }
 
@@ -421,31 +428,20 @@ impl Selected<'_> {
             return Ok(());
         };
         let own = self.file.version;
-        let older = || {
-            self.chain
-                .numbers()
-                .skip_while(move |number| *number >= own)
-        };
+        let previous = self.chain.numbers().find(|number| *number < own);
         let next = self
             .chain
             .numbers()
             .take_while(|number| *number > own)
             .last();
         let mut sharers = 0;
-        for number in next.into_iter().chain(older().next()) {
+        for number in next.into_iter().chain(previous) {
             sharers += usize::from(self.chain.read(batch, number)?.attrs.xattrs == Some(blob));
         }
         if sharers == 0 {
             retained::give_up_xattrs(batch, blob)?;
         } else if sharers == 2 {
-            let copy = blobs::add(batch, blobs::get(batch, blob)?)?;
-            for number in older() {
-                let mut file = self.chain.read(batch, number)?;
-                if file.attrs.xattrs.replace(copy) != Some(blob) {
-                    break;
-                }
-                versions::replace_old(batch, self.chain.inode, file)?;
-            }
+            self.chain.copy_xattrs_before(batch, own, blob)?;
         }
         Ok(())
     }
@@ -457,7 +453,7 @@ impl Selected<'_> {
         caller: &Caller<'_>,
         mut file: FileInfo,
     ) -> StepResult<OpOutput> {
-        let etag = file.content_etag();
+        let etag = file.stable_id();
         if file == self.file {
             return Ok(OpOutput {
                 etag,

@@ -13,7 +13,7 @@ pub(super) fn only_appends(body: &Body) -> bool {
     matches!(body, Body::Edit(edits) if edits.iter().all(is_append))
 }
 
-pub(super) fn validate_special(caller: &Caller<'_>, special: &Special) -> StepResult<()> {
+pub(crate) fn validate_special(caller: &Caller<'_>, special: &Special) -> StepResult<()> {
     match special {
         Special::Symlink(target)
             if target.is_empty() || target.len() > LINK_TARGET_BYTES_MAX || target.contains(&0) =>
@@ -28,7 +28,7 @@ pub(super) fn validate_special(caller: &Caller<'_>, special: &Special) -> StepRe
 }
 
 /// Returns the fields of the object that a body is the copy of.
-pub(super) fn object_fields(body: &Body) -> Option<Extensions> {
+pub(crate) fn object_fields(body: &Body) -> Option<Extensions> {
     let Body::Replace { checksum, .. } = body else {
         return None;
     };

@@ -22,7 +22,7 @@ use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{
     Attrs, Content, Extent, FileInfo, Inode, Name, Pages, Policy, Revision, SnapshotId, Xattrs,
 };
-use dfs_proto::{EntryInfo, InSnapshot, OpenFile, Origin, VersionRef};
+use dfs_proto::{EntryInfo, InSnapshot, OldVersionCount, OpenFile, Origin, VersionRef};
 use dfs_store::KeyspaceRead;
 use std::rc::Rc;
 
@@ -312,7 +312,16 @@ impl SnapshotReader<'_> {
     ) -> Result<EntryInfo> {
         let bare = bare_info(&entry);
         Ok(match entry {
-            Entry::File { file, .. } if with_attrs => shown_file(access, row, file)?,
+            Entry::File {
+                old_versions,
+                mut file,
+                ..
+            } if with_attrs => {
+                if access.ancestors.custodian.is_some() && old_versions > 0 {
+                    file.attrs.extensions.set(&OldVersionCount(old_versions));
+                }
+                shown_file(access, row, file)?
+            }
             Entry::Dir { inode, .. } if with_attrs => match self.dir(row, dir, inode)? {
                 Some(record) => EntryInfo::Dir(shown_dir(access, row, inode, &record)?),
                 None => bare,

@@ -24,6 +24,7 @@ fn changes() -> AttrChanges {
         xattrs: Some(Box::new(XattrChange::Remove("a".into()))),
         acls: AttrChanges::acl(AclKind::Default, Some(Acl::of_mode(0o750, None))).acls,
         umask: 7,
+        source: None,
     }
 }
 

@@ -72,6 +72,8 @@ fn reasons() -> Vec<VersioningReason> {
         V::TooManyVersions,
         V::IsDeleteMarker,
         V::DefaultsConflict,
+        V::NotVersioned,
+        V::NoPlaceForVersion,
     ]
 }
 
@@ -142,8 +144,30 @@ fn versioning_operation_encoding_is_stable() {
             acl: dfs_access::CannedAcl::AuthenticatedRead,
             bucket_depth: 2,
         })),
+        VersionStep::CopyAcl(
+            dfs_proto::NewPublicAcl::new(dfs_access::CannedAcl::PublicRead, &path("/b")),
+            dfs_access::User::default(),
+        ),
     ];
     golden_variants("version-steps", steps);
+    let restored = |place| dfs_proto::RestoredVersion {
+        id: ETAG,
+        is_null: true,
+        is_marker: false,
+        place,
+        file: Some(ETAG.id),
+        author: dfs_core::types::Uid(5),
+        charged_to: Some(dfs_core::types::Uid(6)),
+        committed: dfs_core::types::WallTime(7).into(),
+        lock: lock(),
+        is_held_by_admin: true,
+    };
+    let places = [
+        dfs_proto::VersionPlace::Latest,
+        dfs_proto::VersionPlace::Replacement,
+        dfs_proto::VersionPlace::Old(dfs_access::Superseded::CLOSED),
+    ];
+    golden("restored-versions", &places.map(restored));
     golden_variants("versioning-reasons", reasons());
 }
 

@@ -2,6 +2,7 @@
 //!
 //! - `markers`, `locks`: one case for each rule of versioning, and of Object Lock.
 //! - `rights`, `moves`: who may read and erase history, and what a rename must not gain.
+//! - `restore`: the versions of a backup.
 //! - `attacker`: one user's random operations, under random modes and bucket documents.
 //! - `bounds`: names with very many versions, and trees with very many locks.
 //! - `steps`, `model`, `comparison`: random histories, against a map from keys to lists of versions.
@@ -14,6 +15,7 @@ mod locks;
 mod markers;
 mod model;
 mod moves;
+mod restore;
 mod rights;
 mod steps;
 pub mod support;

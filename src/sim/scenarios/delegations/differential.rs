@@ -445,6 +445,7 @@ impl Test<'_> {
             xattrs: self.one_in(5 * rarity).then(|| Box::new(xattr)),
             acls: self.one_in(3 * rarity).then(|| self.acls()),
             umask: self.pick(&[0, 0o027]),
+            source: None,
         }
     }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// Only transient ones.
-pub(super) fn is_copy<'a>(
+pub(crate) fn is_copy<'a>(
     client: &'a Client,
     existing: Option<&'a EntryInfo>,
     entry: &'a RestoreEntry,

@@ -1,0 +1,42 @@
+//! What `dfs backup restore --accounts` says about access keys.
+
+use crate::output::error::print_note;
+use dfs_backup::{KeyReport, RestoredKey};
+
+/// Lists the restored keys, also with `--quiet` and `--json`: some may have been removed for a reason.
+pub(super) fn print_restored(report: &KeyReport) {
+    for key in &report.restored {
+        print_note(format_args!("restored {}", describe(key)));
+    }
+    if !report.restored.is_empty() {
+        print_note(
+            "these keys work again, even if they were removed after the backup; remove such a key \
+             with `dfs key rm`",
+        );
+    }
+    if report.restored.iter().any(|key| key.has_lost_admin) {
+        print_note(
+            "an application with an administrator's key now gets AccessDenied wherever its user \
+             needed those rights, as for the files of other users; give that user access, or the \
+             application a new key from `dfs key create`",
+        );
+    }
+}
+
+/// Returns the lines of a dry run.
+pub(super) fn planned(report: &KeyReport) -> impl Iterator<Item = String> {
+    let keys = report.restored.iter();
+    keys.map(|key| format!("restore {}", describe(key)))
+}
+
+fn describe(key: &RestoredKey) -> String {
+    let info = &key.info;
+    let mut text = format!("access key {} of {}", info.id, info.user);
+    if !info.scope.prefix.is_root() {
+        text += &format!(" for {}", info.scope.prefix);
+    }
+    if key.has_lost_admin {
+        text += ", without its administrator's rights";
+    }
+    text
+}
