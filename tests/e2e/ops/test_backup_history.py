@@ -182,6 +182,17 @@ def test_a_backup_of_a_snapshot_has_the_history_of_that_time(source):
     assert sorted(map(repr, history_of(s3, source.copy))) == sorted(map(repr, expected))
 
 
+def test_a_part_of_a_versioned_tree_is_backed_up_with_its_history(source):
+    write_history(source.s3, source.name)
+    source.path += "/taken"
+    put(source.s3, source.name, "taken/by-a-directory", b"y")
+    assert source.back_up()["old_versions"] == 1
+    local = source.repository.parent / "local"
+    result = source.cluster.dfs("backup", "restore", "-a", source.repository, "latest", local)
+    assert b"not kept: 1 version history" in result.stdout
+    assert (local / "by-a-directory").read_bytes() == b"y"
+
+
 def test_an_old_version_is_no_more_open_than_in_the_source(source):
     cluster, path = source.cluster, source.path
     bob = cluster.login("bob")
@@ -351,7 +362,12 @@ def set_up_application(cluster):
     deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject"}
     deny["Resource"] = "arn:aws:s3:::records/protected/*"
     s3.put_bucket_policy(**bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [deny]}))
-    rule = {"ID": "old", "Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 90}}
+    rule = {
+        "ID": "old",
+        "Status": "Enabled",
+        "Filter": {},
+        "NoncurrentVersionExpiration": {"NoncurrentDays": 90},
+    }
     s3.put_bucket_lifecycle_configuration(**bucket, LifecycleConfiguration={"Rules": [rule]})
     cluster.dfs("quota", "set", "/s3/records", "--bytes", "8MiB")
     cluster.dfs("snapshot", "schedule", "set", "/s3/records", "--every", "1d", "--keep", "7")
