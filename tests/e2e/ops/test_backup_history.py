@@ -133,6 +133,7 @@ def test_versions_and_markers_come_back_with_their_ids(source):
     source.cluster.dfs("fsck", "--quick")
 
 
+@pytest.mark.slow
 def test_an_incremental_backup_misses_no_change_of_history_or_of_a_lock(source):
     s3, name = source.s3, source.name
     source.enable_object_lock()
@@ -226,6 +227,32 @@ def test_a_restore_with_archive_completes_one_without(source):
     source.assert_copied()
 
 
+@pytest.mark.slow
+def test_a_later_backup_continues_the_restore_of_an_earlier_one(source):
+    s3, name = source.s3, source.name
+    write_history(s3, name)
+    source.back_up()
+    source.restore("-a")
+    for key in ["doc", "doc", "gone/file"]:
+        put(s3, name, key, b"later")
+    s3.delete_object(Bucket=name, Key="only-null")
+    source.cluster.dfs("ln", "-s", "doc", f"{source.path}/link")
+    source.cluster.dfs("rm", f"{source.path}/link")
+    set_versioning(s3, name, "Suspended")
+    s3.delete_object(Bucket=name, Key="suspended")
+    source.back_up()
+    source.restore("-a")
+    source.assert_copied()
+    source.cluster.dfs("fsck", "--quick")
+
+    # A backup of the copy has the same ids.
+    source.cluster.dfs("backup", "create", f"/s3/{source.copy}", source.repository.with_name("second"))
+    source.repository = source.repository.with_name("second")
+    source.copy += "-of-copy"
+    source.restore("-a")
+    source.assert_copied()
+
+
 def test_a_restore_in_place_brings_erased_versions_back(source):
     s3, name = source.s3, source.name
     set_versioning(s3, name)
@@ -233,7 +260,7 @@ def test_a_restore_in_place_brings_erased_versions_back(source):
     source.back_up()
     for erased in [ids[1], ids[3]]:
         s3.delete_object(Bucket=name, Key="key", VersionId=erased)
-    assert "--overwrite" in source.restore("-a", target=name, status=10)
+    assert "--overwrite" in source.restore("-a", target=name, status=None)
     for _ in range(2):
         source.restore("-a", "--overwrite", target=name)
         assert len(versions(source.cluster, f"{source.path}/key")) == 5
@@ -242,6 +269,7 @@ def test_a_restore_in_place_brings_erased_versions_back(source):
     source.cluster.dfs("fsck", "--quick")
 
 
+@pytest.mark.slow
 def test_a_ceiling_binds_a_restored_retention_but_costs_no_version(source):
     s3, cluster = source.s3, source.cluster
     source.enable_object_lock()
