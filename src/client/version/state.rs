@@ -157,3 +157,36 @@ impl<'a> Files<'a> {
         Ok(found)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::PutOptions;
+    use crate::testing::{CHUNK, TestCluster};
+    use crate::tests::{bytes, path, put};
+    use dfs_core::error::Reason;
+    use dfs_core::types::{ChunkHash, ReadLevel};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_version_with_a_lost_chunk_is_not_stored() {
+        let cluster = TestCluster::new(1).with_uploads();
+        let client = cluster.client(None).await;
+        let mut versions = Vec::new();
+        for (seed, (name, size)) in
+            (1..).zip([("/d/a", 2 * CHUNK), ("/d/b", 3 * CHUNK), ("/d/c", 1)])
+        {
+            let data = bytes(size, seed);
+            put(&client, &data, name, &PutOptions::default())
+                .await
+                .unwrap();
+            let open = client
+                .files()
+                .open_version(path(name), None, ReadLevel::Linearizable);
+            versions.push(open.await.unwrap());
+        }
+        let lost = ChunkHash::of(&bytes(3 * CHUNK, 2)[2 * CHUNK as usize..]);
+        cluster.state().node(1).chunks.remove(&lost);
+        let versions = Vec::from_iter(&versions);
+        let results = client.files().ensure_stored(&versions).await.unwrap();
+        assert_eq!(results, [Ok(()), Err(Reason::ChunkLost.at("/d/b")), Ok(())]);
+    }
+}

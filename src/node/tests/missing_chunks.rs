@@ -8,10 +8,10 @@ use crate::tests::support::ops::{extents_of, replace};
 use crate::tests::support::script_client::{Client, put_chunk, send};
 use crate::tests::{TestProcess, ann, run, sample};
 use dfs_core::error::Code;
-use dfs_core::types::{Ack, ChunkHash, ChunkRange, NodeId};
+use dfs_core::types::{Ack, ChunkHash, ChunkRange, NodeId, Uid};
 use dfs_env::sim::SimDisk;
 use dfs_env::worker::Runner;
-use dfs_proto::{ClientResponse, LocationCursor, LocationDelta, NodeInfo, RingMember};
+use dfs_proto::{ChunkState, ClientResponse, LocationCursor, LocationDelta, NodeInfo, RingMember};
 use std::time::Duration;
 
 const LEN: usize = 4_000;
@@ -34,6 +34,31 @@ fn a_commit_is_not_executed_before_its_chunks_are_stored() {
         let done = send(&process, &commit).await.unwrap();
         assert!(done[0].is_ok(), "{done:?}");
         process.assert_no_failures();
+        process.stop();
+    });
+}
+
+#[test]
+fn only_the_holder_of_a_proof_learns_the_state_of_a_chunk() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(1)).await.unwrap();
+        let node = &process.node;
+        let data = sample(7, LEN);
+        let range = ChunkRange::entire(ChunkHash::of(&data), LEN as u32);
+        let state_with_proof_of = async |uid| {
+            let proofs = [node.cluster.signer(uid).sign(range).unwrap()];
+            let found = node.chunks.states_of_proofs(&ann(), &proofs).await;
+            found.map(|it| it.states[0]).map_err(|error| error.code)
+        };
+        let uid = ann().uid;
+        assert_eq!(state_with_proof_of(Uid(uid.0 + 1)).await, Err(Code::Denied));
+        assert!(!node.chunks.has_recent_loss().await);
+        assert_eq!(state_with_proof_of(uid).await, Ok(ChunkState::Lost));
+        assert!(node.chunks.has_recent_loss().await);
+
+        put_chunk(&process, &data).await.unwrap();
+        assert_eq!(state_with_proof_of(uid).await, Ok(ChunkState::Stored));
+        assert!(!node.chunks.has_recent_loss().await);
         process.stop();
     });
 }

@@ -91,14 +91,26 @@ async fn until_lost(client: &Client, health: Health, files: &[&str]) {
     }
 }
 
+async fn until_no_damage(client: &Client) {
+    while client.fs().has_known_damage().await != Ok(false) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 #[test]
 fn a_lost_chunk_is_red_under_the_name_of_its_file_until_it_is_put_again() {
     let mut cluster = with_a_lost_chunk();
     run_client(&mut cluster, |connector| async move {
         let client = connector.connect().await;
         until_lost(&client, Health::Red, &["/file0 (version 1)"]).await;
+        assert!(client.fs().has_known_damage().await.unwrap());
         write_file(&client, "/again", content(0)).await;
         until_lost(&client, Health::Green, &[]).await;
+        until_no_damage(&client).await;
+    });
+    cluster.stop_node(0, CrashKind::Killed, None);
+    run_client(&mut cluster, |connector| async move {
+        until_no_damage(&connector.connect().await).await;
     });
 }
 
