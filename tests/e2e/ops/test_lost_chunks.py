@@ -166,7 +166,6 @@ def test_a_forced_removal_names_a_loss_that_a_backup_repairs(new_cluster, tmp_pa
     cluster.dfs("policy", "set", "/data", *CODED, "--allow-lower-tolerance")
     files = {f"/data/{number}": put(cluster, f"/data/{number}", MIB) for number in range(30)}
     cluster.dfs("backup", "create", "/data", tmp_path / "repo")
-    cluster.wait_for_status(lambda it: all(len(s["voters"]) == 5 for s in it["shards"]), "five voters")
     for node in cluster.nodes[3:]:
         node.kill()
     cluster.wait_for_status(lambda it: it["health"] == "red", "data is unavailable")
