@@ -170,12 +170,7 @@ impl Parsed {
     /// A document that cannot be parsed permits nothing.
     fn new(documents: &Arc<Documents>) -> Parsed {
         let policy = documents.get(DocumentKind::Policy).map(|document| {
-            let name = document
-                .path
-                .as_str()
-                .rsplit('/')
-                .next()
-                .unwrap_or_default();
+            let name = document.bucket_name();
             Policy::parse(&document.text, name).unwrap_or_else(|_| Policy::deny_all(name))
         });
         let block = documents.get(DocumentKind::PublicAccessBlock);

@@ -60,6 +60,17 @@ pub enum DocumentKind {
 }
 
 impl DocumentKind {
+    /// All of them, in order.
+    pub const ALL: [DocumentKind; 7] = [
+        Self::Policy,
+        Self::PublicAccessBlock,
+        Self::Acl,
+        Self::Lifecycle,
+        Self::Cors,
+        Self::Tags,
+        Self::Encryption,
+    ];
+
     /// Returns its name in URLs and messages.
     pub fn name(self) -> &'static str {
         match self {
@@ -155,6 +166,16 @@ pub struct Document {
     pub owner: Uid,
 }
 
+impl Document {
+    /// The most groups of the author of a copy. Every read below a bucket may decode them.
+    pub const AUTHOR_GROUPS_MAX: usize = 1_024;
+
+    /// Returns the name that the bucket has in the text.
+    pub fn bucket_name(&self) -> &str {
+        self.path.as_str().rsplit('/').next().unwrap_or_default()
+    }
+}
+
 /// An S3 ACL that opens something to users whom its mode does not admit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CannedAcl {
@@ -202,7 +223,7 @@ impl Extension for PublicObject {
 }
 
 /// Limits what a bucket can make public.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "PascalCase")]
 pub struct PublicAccessBlock {
     /// Requests that set a public ACL are denied.
@@ -216,7 +237,8 @@ pub struct PublicAccessBlock {
 }
 
 impl PublicAccessBlock {
-    pub(crate) const ALL: PublicAccessBlock = PublicAccessBlock {
+    /// Blocks everything.
+    pub const ALL: PublicAccessBlock = PublicAccessBlock {
         block_public_acls: true,
         ignore_public_acls: true,
         block_public_policy: true,

@@ -98,7 +98,13 @@ pub fn has_own_permissions(
 pub struct PolicyFields(u16);
 
 impl PolicyFields {
-    fn that_differ(one: &Policy, other: &Policy) -> PolicyFields {
+    /// Returns those that `other` lacks.
+    pub fn without(self, other: PolicyFields) -> PolicyFields {
+        PolicyFields(self.0 & !other.0)
+    }
+
+    /// Returns those in which two policies differ.
+    pub fn that_differ(one: &Policy, other: &Policy) -> PolicyFields {
         // The bits are stored: append only.
         let differences = [
             one.keep_versions != other.keep_versions,

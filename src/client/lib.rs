@@ -143,6 +143,7 @@ mod lock;
 mod mirror;
 mod object;
 mod rpc;
+mod settings;
 mod snapshot;
 mod state;
 mod sync;
@@ -198,6 +199,7 @@ pub use transfer::progress::{NoProgress, Progress};
 pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
 pub use transfer::restore::{OldVersions, PartStore, RestoreHistory, RestoreOptions, RestoreTree};
 pub use transfer::restore::{RestoreContent, RestoreEntry, RestoreFile, RestorePart};
+pub use transfer::settings::{DirSettings, InheritedSettings, SettingKind};
 pub use transfer::version_attrs::{PublicAcl, S3Attrs, VersionAttrs};
 pub use upload::options::{Overwrite, PutOptions};
 #[doc(hidden)]
@@ -232,7 +234,7 @@ pub use dfs_proto::{
     Held, HelloResponse, LockInfo, LockScope, LockToken, ModeChange, Op, OpOutput, OpResult,
     RangeMode, Rejection, Removal, StatTag, Target, Write, XattrChange,
 };
-pub use dfs_proto::{AdminStep, LifecycleInfo, LifecycleRecord, ScanPage, SettingKind};
+pub use dfs_proto::{AdminStep, LifecycleInfo, LifecycleRecord, ScanPage, ScheduleSetting};
 pub use dfs_proto::{BucketInfo, NewPublicAcl, key_id};
 pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope, NewKey};
 pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};

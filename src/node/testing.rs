@@ -237,6 +237,7 @@ impl Opened {
                 ..WorkLimits::SMALL
             },
             raft: GroupOptions::small(),
+            buckets: dfs_core::config::GatewayConfig::default().buckets(),
             split_thresholds: SplitThresholds {
                 // Shards of a few entries would otherwise become too many to simulate.
                 pause: Duration::from_secs(60),

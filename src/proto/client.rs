@@ -27,6 +27,7 @@ use crate::read::lifecycle::LifecycleInfo;
 use crate::read::lock_query::{LockInfo, LockQuery, LockResponse};
 use crate::read::routes::RouteQuery;
 use crate::read::scan::{ScanMode, ScanPage, ScanRequest};
+use crate::read::settings::DocumentsInfo;
 use crate::read::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
 use crate::read::validator::StatTag;
 use crate::watch::{Position, WatchRequest, WatchResponse};
@@ -293,6 +294,10 @@ pub enum ClientRequest {
     },
     /// Asks whether chunks are stored, offline or lost.
     Chunks(ChunkQuery),
+    /// Returns the documents of a directory with their authors, also below `.snap`. Linearizable.
+    Documents {
+        path: DfsPath,
+    },
 }
 
 /// The response to a [`ClientRequest`]. Any request may get `Failed`.
@@ -409,4 +414,5 @@ pub enum ClientResponse {
     Access(AccessReport),
     Bucket(BucketInfo),
     Chunks(ChunkResponse),
+    Documents(DocumentsInfo),
 }

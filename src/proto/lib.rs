@@ -32,6 +32,7 @@
 //! | `read::lifecycle` | the rules of a bucket, and the time by which they run |
 //! | `read::scan` | the keys of a bucket in S3's order |
 //! | `read::find`, `read::filter`, [`glob`] | searches, their conditions, and name patterns |
+//! | `read::settings` | the documents and schedules that a copy of a directory needs |
 //! | `read::dir` | a directory in a response, and the tag that validates its subtree |
 //! | `read::validator` | the tag with which a client validates cached attributes |
 //! | [`watch`] | the requests of watchers, their cursors, and the order of their events |
@@ -144,7 +145,7 @@ pub use read::chunks::{
     CHUNK_STATES_MAX, ChunkQuery, ChunkResponse, ChunkState, ChunkStates, LossPage, LossQuery,
     NodeDamage, UnreadableChunk,
 };
-pub use read::dir::{DirInfo, SettingKind, SubtreeTag};
+pub use read::dir::{DirInfo, SubtreeTag};
 pub use read::filter::{Filter, Matcher, SizeTest};
 pub use read::find::{FindItem, FindPage, FindPosition, FindRequest};
 pub use read::glob;
@@ -160,6 +161,7 @@ pub use read::routes::{ROUTE_PATHS_MAX, RouteQuery};
 pub use read::scan::{
     ScanEntry, ScanItem, ScanMode, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
+pub use read::settings::{DocumentsInfo, FurtherSettings, ScheduleSetting};
 pub use read::ticket::{
     OpenFile, Proof, ReadTicket, RenewalTicket, SeenAt, Signed, VersionRef, WriteTicket,
 };

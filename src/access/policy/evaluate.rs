@@ -117,6 +117,19 @@ impl Policy {
         self.starts_applying(|it| it.is_deny, keys.reversed(), steps)
     }
 
+    /// Returns whether a Deny may apply in the directory with this key, which is empty for the bucket.
+    pub fn may_deny_in(&self, key: &str, steps: &mut u64) -> bool {
+        if key.is_empty() {
+            return self.statements.iter().any(|it| it.is_deny);
+        }
+        let leaving = KeyMove {
+            from: Some(&format!("{key}/")),
+            to: None,
+            is_dir: true,
+        };
+        self.lifted_by(leaving, steps) != 0
+    }
+
     /// Returns whether a request without a signature can read an object under some condition.
     pub fn may_publish(&self, key: &str, steps: &mut u64) -> bool {
         let arriving = KeyMove {

@@ -3,10 +3,12 @@
 //!
 //! - `evaluate`: [`Policy`] and its [`Effect`]
 //! - `statement`, `condition`: the elements, and when they apply
+//! - `draft`: edits for a copy of a bucket
 //! - `request`: what is asked
 //! - `pattern`: wildcards and variables; `json`: JSON without repeated names
 
 mod condition;
+mod draft;
 mod evaluate;
 mod json;
 mod pattern;
@@ -15,6 +17,7 @@ mod statement;
 #[cfg(test)]
 mod tests;
 
+pub use draft::PolicyDraft;
 pub use evaluate::{Allows, Effect, Policy};
 pub(crate) use request::KeyMove;
 pub use request::{Actions, Fact, NamedUser, Request, Resource, Values};

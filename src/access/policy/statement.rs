@@ -232,6 +232,14 @@ fn parse_user(text: &str) -> Option<Principal> {
     }
 }
 
+/// Returns the uid of a principal that names its user by number.
+pub(super) fn uid_of_principal(text: &str) -> Option<Uid> {
+    match parse_user(text)? {
+        Principal::Id(uid) => Some(uid),
+        Principal::Everyone | Principal::Name(_) => None,
+    }
+}
+
 fn parse_name(name: &str) -> Option<Principal> {
     let is_name = !name.is_empty() && !name.contains(['*', '?', '/', ':', '{']);
     is_name.then(|| Principal::Name(name.to_owned()))

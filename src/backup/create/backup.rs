@@ -208,6 +208,11 @@ impl Creator<'_> {
             });
         }
         let names = Accounts::from(self.client.fs().all_account_names().await?);
+        let inherited = self
+            .client
+            .fs()
+            .inherited_settings(&self.source.root)
+            .await?;
         Ok(Manifest {
             cluster: Hex(hello.cluster.0),
             path: self.source.live_path.clone(),
@@ -217,6 +222,7 @@ impl Creator<'_> {
             user: hello.user.1,
             excludes: self.options.excludes.clone(),
             root: BackupEntry::new(Name::parse("root")?, Kind::Dir),
+            inherited: Some(inherited.into()),
             files: 0,
             dirs: 0,
             bytes: 0,

@@ -129,12 +129,19 @@ async fn read_attrs(run: &BackupRun, dir: &ChangedDir) -> Result<(BackupEntry, D
         Some(_) => fs.xattrs(&dir.path, level).await?,
         None => Xattrs::default(),
     };
-    if let Some(text) = info.settings_left_out(&[SettingKind::StoragePolicy, SettingKind::Quota]) {
+    let settings = fs.dir_settings(&dir.path, &info).await?;
+    if !settings.withheld.is_empty() {
+        let kinds = settings.withheld.keys();
+        let names = Vec::from_iter(kinds.map(|kind| SettingKind::Document(*kind).name()));
+        let text = format!(
+            "settings left out: {} (this user may not read that)",
+            names.join(", ")
+        );
         let event = BackupEvent::Warning(run.relative(&dir.path).to_owned(), text);
         // The receiver is gone only if the backup has failed.
         let _ = run.events.send(event).await;
     }
-    Ok((dir_entry(dir.name.clone(), &info, &xattrs), info))
+    Ok((dir_entry(dir.name.clone(), &info, &xattrs, &settings), info))
 }
 
 impl StoredEntries {

@@ -3,11 +3,11 @@
 
 use crate::format::{BackupEntry, Base64, Hex};
 use dfs_client::access::Acls;
-use dfs_client::{DirInfo, EntryInfo, OldVersionCount, S3Attrs, VersionAttrs};
+use dfs_client::{DirInfo, DirSettings, EntryInfo, OldVersionCount, S3Attrs, VersionAttrs};
 use dfs_core::codec;
 use dfs_core::types::{
-    AccessTime, Attrs, ChunkHash, Content, DfsPath, FileInfo, Kind, Name, Policy, Quota,
-    S3Checksum, Special, VersionId, Xattrs,
+    AccessTime, Attrs, ChunkHash, Content, DfsPath, FileInfo, Kind, Name, S3Checksum, Special,
+    VersionId, Xattrs,
 };
 use serde::Serialize;
 
@@ -28,15 +28,17 @@ pub(super) fn is_unchanged(previous: &BackupEntry, validator: &Option<String>) -
 }
 
 /// Returns the entry of a directory, still without its listing and totals.
-pub(super) fn dir_entry(name: Name, dir: &DirInfo, xattrs: &Xattrs) -> BackupEntry {
-    let policy = dir.own_policy();
-    BackupEntry {
-        policy: (policy != Policy::default()).then(|| Box::new(policy.into())),
-        quota: Some(dir.quota()).filter(Quota::is_set).map(Box::new),
-        origin: dir.origin().unwrap_or_default(),
-        validator: dir_validator(dir),
-        ..with_attrs(BackupEntry::new(name, Kind::Dir), &dir.attrs, xattrs)
-    }
+pub(super) fn dir_entry(
+    name: Name,
+    dir: &DirInfo,
+    xattrs: &Xattrs,
+    settings: &DirSettings,
+) -> BackupEntry {
+    let mut entry = with_attrs(BackupEntry::new(name, Kind::Dir), &dir.attrs, xattrs);
+    entry.set_dir_settings(settings);
+    entry.origin = dir.origin().unwrap_or_default();
+    entry.validator = dir_validator(dir);
+    entry
 }
 
 /// Returns the entry of anything but a directory, still without its extents, its history and its validator.

@@ -3,9 +3,11 @@
 //! versioned tree its old versions.
 
 use crate::format::policy::BackupPolicy;
+use crate::format::settings::BackupSettings;
 use crate::format::values::{Base64, BlobHash, BlobRef, Hex};
 use crate::format::version::{BackupPublicAcl, BackupVersion};
 use bytes::Bytes;
+use dfs_client::DirSettings;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{
     CHUNK_BYTES_MAX, FILE_BYTES_MAX, INDEX_PAGES_MAX, LINK_TARGET_BYTES_MAX, PAGE_EXTENTS_MAX,
@@ -100,6 +102,9 @@ pub struct BackupEntry {
     /// The limits that are set on a directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<Box<Quota>>,
+    /// The other settings of a directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<Box<BackupSettings>>,
     /// How S3 shows a directory.
     #[serde(default, with = "OriginName", skip_serializing_if = "is_plain")]
     pub origin: DirOrigin,
@@ -137,9 +142,26 @@ impl BackupEntry {
             version: None,
             policy: None,
             quota: None,
+            settings: None,
             origin: DirOrigin::Plain,
             validator: None,
         }
+    }
+
+    /// Stores the settings that a directory has itself.
+    pub fn set_dir_settings(&mut self, settings: &DirSettings) {
+        let policy = BackupPolicy::from(settings.policy);
+        self.policy = (policy != BackupPolicy::default()).then(|| Box::new(policy));
+        self.quota = settings.quota.is_set().then(|| Box::new(settings.quota));
+        self.settings = BackupSettings::of(settings).map(Box::new);
+    }
+
+    /// Returns the settings that a directory has itself.
+    pub fn dir_settings(&self) -> DirSettings {
+        let policy = self.policy.as_deref().copied().unwrap_or_default();
+        let quota = self.quota.as_deref().copied().unwrap_or_default();
+        let others = self.settings.as_deref().cloned().unwrap_or_default();
+        others.complete(policy.into(), quota)
     }
 
     /// Adds an entry of this directory, and everything below that, to its totals.
@@ -208,6 +230,7 @@ impl BackupEntry {
             && self.name.as_str() != SNAPSHOTS_NAME
             && (self.kind == Kind::Dir || self.parts.len() <= FILE_PARTS_MAX)
             && self.mode <= MODE_BITS
+            && self.settings.as_ref().is_none_or(|it| it.is_valid())
             && (self.kind == Kind::Dir || self.size <= FILE_BYTES_MAX)
             && self
                 .parts

@@ -1,6 +1,7 @@
 //! Pure: the manifest, which describes one backup. Its only secrets are the access keys.
 
 use crate::format::listing::BackupEntry;
+use crate::format::settings::BackupInherited;
 use crate::format::values::{Hex, ObjectId};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Gid, Kind, Quota, SecretKey, Uid, WallTime};
@@ -29,6 +30,9 @@ pub struct Manifest {
     pub excludes: Vec<String>,
     /// The directory at `path`. Its name has no meaning.
     pub root: BackupEntry,
+    /// What the root inherits. `None` in a backup of 0.33 or earlier, which has no bucket documents.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<BackupInherited>,
     /// Entries other than directories.
     pub files: u64,
     pub dirs: u64,
@@ -66,6 +70,9 @@ impl Manifest {
             serde_json::from_str(text).map_err(|error| invalid(&error.to_string()))?;
         if manifest.root.kind != Kind::Dir {
             return Err(invalid("its root is not a directory"));
+        }
+        if manifest.inherited.as_ref().is_some_and(|it| !it.is_valid()) {
+            return Err(invalid("it names too many buckets above its root"));
         }
         manifest.root.validate()?;
         Ok(manifest)

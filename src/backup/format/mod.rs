@@ -18,6 +18,7 @@ mod listing;
 mod manifest;
 pub mod pack;
 mod policy;
+mod settings;
 mod values;
 mod version;
 
@@ -29,5 +30,6 @@ pub use listing::{decode_entries, decode_extents, decode_versions, encode_extent
 pub use manifest::{BackupAccounts, BackupFailure, BackupGroup, BackupKey, BackupUser};
 pub use manifest::{FAILURES_MAX, Manifest};
 pub use policy::BackupPolicy;
+pub use settings::BackupInherited;
 pub use values::{Base64, BlobHash, BlobRef, Hex, ObjectId};
 pub use version::{BackupPublicAcl, BackupVersion};

@@ -1,10 +1,9 @@
 //! Pure: the policy of a directory in a listing.
 
-use dfs_core::types::{Compression, OverwriteRule, Policy, Redundancy};
+use dfs_core::types::{Ceilings, Compression, OverwriteRule, Policy, Redundancy};
 use serde::{Deserialize, Serialize};
 
-/// The fields of a [`Policy`] that a backup carries. It is a type of its own, because these names
-/// are part of the format, and because a restore must not carry every future field.
+/// The storage policy. It is a type of its own, because these names are part of the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPolicy {
     keep_versions: Option<u32>,
@@ -66,7 +65,9 @@ impl From<BackupPolicy> for Policy {
                     Compression::Off
                 }
             }),
-            ..Policy::default()
+            // `BackupSettings` has these.
+            versioning: None,
+            ceilings: Ceilings::NONE,
         }
     }
 }

@@ -94,7 +94,11 @@ impl BlobReader {
         })
     }
 
-    async fn child(&self, dir: &BackupEntry, name: &Name) -> Result<Option<BackupEntry>> {
+    pub(crate) async fn child(
+        &self,
+        dir: &BackupEntry,
+        name: &Name,
+    ) -> Result<Option<BackupEntry>> {
         if dir.kind != Kind::Dir {
             return Ok(None);
         }

@@ -10,9 +10,7 @@ use dfs_client::{OldVersions, RestoreContent, RestoreEntry, RestoreFile, Restore
 use dfs_client::{RestorePart, S3Attrs};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::HISTORY_VERSIONS_MAX;
-use dfs_core::types::{
-    DfsPath, FileVersion, ImportedFrom, Kind, Policy, S3Checksum, Special, Xattrs,
-};
+use dfs_core::types::{DfsPath, FileVersion, ImportedFrom, Kind, S3Checksum, Special, Xattrs};
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use std::fmt;
@@ -186,10 +184,8 @@ impl HistoryCursor<'_> {
 async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<RestoreContent> {
     let special = match entry.kind {
         Kind::Dir => {
-            let policy = entry.policy.as_deref().copied().map(Policy::from);
-            let policy = Box::new(policy.unwrap_or_default());
-            let quota = entry.quota.as_deref().copied().unwrap_or_default();
-            return Ok(RestoreContent::Dir(policy, entry.origin, quota));
+            let settings = Box::new(entry.dir_settings());
+            return Ok(RestoreContent::Dir(settings, entry.origin));
         }
         Kind::File => {
             let file = file_of(reader, entry).await?;

@@ -55,13 +55,14 @@ impl RestoreSource {
             let env = repository.env().clone();
             let reader = repository.reader().await?;
             let root = reader.lookup(&backup.manifest, &subpath).await?;
+            let inherited = walk::inherited(&reader, &backup.manifest, &subpath).await?;
             let id = ChunkHash::of(&[&backup.id.0[..], subpath.as_str().as_bytes()].concat());
             Ok(RestoreSource {
                 file_name: (root.kind != Kind::Dir).then(|| root.name.clone()),
                 bytes: root.size,
                 tree: RestoreTree {
                     id: *id.0.first_chunk().expect("a hash has 32 bytes"),
-                    entries: walk::entries(&reader, &backup.manifest, &subpath, root),
+                    entries: walk::entries(&reader, &backup.manifest, &subpath, root, inherited),
                     store: Arc::new(reader),
                     accounts: Accounts {
                         users: backup.manifest.user_names.clone(),

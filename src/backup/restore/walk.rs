@@ -7,9 +7,9 @@ use crate::format::{BackupEntry, BlobRef, Manifest};
 use crate::repository::{BlobReader, ListingWalk};
 use crate::restore::entries::EntryReader;
 use bytes::Bytes;
-use dfs_client::{PartStore, RestoreEntry, RestorePart};
-use dfs_core::error::{Error, Result};
-use dfs_core::types::DfsPath;
+use dfs_client::{InheritedSettings, PartStore, RestoreContent, RestoreEntry, RestorePart};
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::types::{DfsPath, Name};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
@@ -20,7 +20,7 @@ struct BackupWalk {
     /// The path of the walk's root within the backup.
     subpath: DfsPath,
     /// `None` once it has been visited.
-    root: Option<BackupEntry>,
+    root: Option<(BackupEntry, InheritedSettings)>,
     listings: ListingWalk,
     /// How many more entries the manifest allows.
     entries_left: u64,
@@ -32,17 +32,45 @@ pub(super) fn entries(
     manifest: &Manifest,
     subpath: &DfsPath,
     root: BackupEntry,
+    inherited: InheritedSettings,
 ) -> BoxStream<'static, Result<RestoreEntry>> {
     let walk = BackupWalk {
         entries: EntryReader::new(reader),
         subpath: subpath.clone(),
-        root: Some(root),
+        root: Some((root, inherited)),
         listings: ListingWalk::new(reader),
         entries_left: [manifest.files, manifest.dirs, manifest.root.markers]
             .into_iter()
             .fold(0, u64::saturating_add),
     };
     stream::unfold(walk, |mut walk| async { Some((walk.next().await?, walk)) }).boxed()
+}
+
+/// Returns what the entry at `subpath` inherits, from within the backup and from above it.
+pub(super) async fn inherited(
+    reader: &BlobReader,
+    manifest: &Manifest,
+    subpath: &DfsPath,
+) -> Result<InheritedSettings> {
+    let mut inherited = InheritedSettings::from(manifest.inherited.clone().unwrap_or_default());
+    for name in &mut inherited.denied_as {
+        name.push_str(subpath.as_str().trim_end_matches('/'));
+    }
+    let mut dir = manifest.root.clone();
+    let mut dir_name = manifest.path.name();
+    let mut key = &subpath.as_str()[1..];
+    for name in subpath.names() {
+        let bucket = dir_name.as_ref().map_or("", Name::as_str);
+        inherited.add_ancestor(bucket, &dir.dir_settings(), key);
+        let Some((_, rest)) = key.split_once('/') else {
+            break;
+        };
+        key = rest;
+        let child = reader.child(&dir, &name).await?;
+        dir = child.ok_or_else(|| Reason::NoSuchEntry.at(subpath))?;
+        dir_name = Some(name);
+    }
+    Ok(inherited)
 }
 
 impl PartStore for BlobReader {
@@ -58,8 +86,12 @@ impl PartStore for BlobReader {
 impl BackupWalk {
     /// Returns the next entry, or the error that hides some. `None` at the end.
     async fn next(&mut self) -> Option<Result<RestoreEntry>> {
-        if let Some(root) = self.root.take() {
-            return Some(self.visit(DfsPath::root(), root).await);
+        if let Some((root, inherited)) = self.root.take() {
+            let mut entry = self.visit(DfsPath::root(), root).await;
+            if let Ok(RestoreContent::Dir(settings, _)) = entry.as_mut().map(|it| &mut it.content) {
+                settings.inherited = inherited;
+            }
+            return Some(entry);
         }
         let (dir, child) = self.listings.next().await?;
         if self.entries_left == 0 {

@@ -16,7 +16,6 @@ use crate::transfer::report::NotKept;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::Kind;
 use dfs_proto::EntryInfo;
-use dfs_proto::SettingKind;
 use std::ffi::OsString;
 use std::slice;
 use std::sync::Arc;
@@ -40,11 +39,6 @@ impl Run<'_> {
         }
         let (source, target) = item.states(self.direction);
         let is_new = !is_dir(target);
-        if let (true, Ok(path), Some(EntryInfo::Dir(info))) = (is_new, &item.path, &item.info)
-            && let Some(warning) = info.settings_left_out(&[SettingKind::StoragePolicy])
-        {
-            self.tally.progress.warn(&format!("{path}: {warning}"));
-        }
         if let Some(mode) = source.filter(|_| is_new).map(|source| source.plain_mode) {
             if target.is_some() && !self.remove(scope, slice::from_ref(&item)).await? {
                 return Ok(Vec::new());

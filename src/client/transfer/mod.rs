@@ -7,6 +7,7 @@
 //! - `exclude`: the entries that a tree transfer leaves out
 //! - `restore`: a tree whose content is outside the cluster, as in a backup
 //! - `version_attrs`: the times, locks and public ACLs that a copy takes over
+//! - `settings`: everything that is set on a directory
 //! - `small_files`: groups small files into requests
 //! - `progress`, `report`: callbacks and results for the caller
 //! - `owners`: matches the accounts of two clusters
@@ -20,6 +21,7 @@ pub(crate) mod pacer;
 pub(crate) mod progress;
 pub(crate) mod report;
 pub(crate) mod restore;
+pub(crate) mod settings;
 pub(crate) mod small_files;
 pub(crate) mod sparse;
 pub(crate) mod tree_hash;

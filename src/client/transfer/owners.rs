@@ -35,6 +35,14 @@ impl OwnerMap {
         )
     }
 
+    /// Returns whether every user of the source has the same uid in the target, or none has that uid.
+    pub(crate) fn keeps_uids(&self) -> bool {
+        let users = &self.users;
+        let is_kept = |uid: &Uid| users.find(*uid).is_none_or(|it| it == *uid);
+        let mut uids = users.source_names.keys();
+        uids.all(|uid| is_kept(uid) && self.check(*uid, Gid(0)).is_ok())
+    }
+
     /// Like [`translate`](Self::translate), for the users and groups that ACLs name.
     pub(crate) fn translate_acls(&self, acls: &Acls) -> Acls {
         acls.map_ids(

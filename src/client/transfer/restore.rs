@@ -1,6 +1,7 @@
 //! Describes a tree whose content is stored outside the cluster, as in a backup. It can be written
 //! to a cluster (`sync/restore/`) or to a local directory (`download/restore.rs`).
 
+use crate::transfer::settings::DirSettings;
 use crate::transfer::small_files::in_batches;
 use crate::transfer::version_attrs::{S3Attrs, VersionAttrs};
 use bytes::Bytes;
@@ -8,8 +9,8 @@ use dfs_access::Acls;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{
-    Attrs, ChunkHash, DfsPath, DirOrigin, Extensions, FileId, Gid, Kind, Policy, Quota, S3Checksum,
-    Special, Timestamp, Uid, Xattrs,
+    Attrs, ChunkHash, DfsPath, DirOrigin, Extensions, FileId, Gid, Kind, S3Checksum, Special,
+    Timestamp, Uid, Xattrs,
 };
 use dfs_proto::Accounts;
 use futures::future::BoxFuture;
@@ -92,8 +93,8 @@ pub trait OldVersions: Debug + Send + Sync {
 /// The type and the content of a [`RestoreEntry`].
 #[derive(Clone, Debug)]
 pub enum RestoreContent {
-    /// A directory, with the fields of the policy that it sets, its origin and its quota.
-    Dir(Box<Policy>, DirOrigin, Quota),
+    /// A directory, with its settings and its origin.
+    Dir(Box<DirSettings>, DirOrigin),
     /// A regular file.
     File(Arc<RestoreFile>),
     /// A symbolic link or a special file.

@@ -15,7 +15,6 @@ use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use dfs_core::types::{DfsPath, Kind, ReadLevel, Xattrs};
-use dfs_proto::SettingKind;
 use dfs_proto::{EntryInfo, snapshot_of};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -145,11 +144,6 @@ impl CopyBatches<'_> {
 
     async fn attrs_of_dir(&self, dir: &Entry) -> Result<CopiedAttrs> {
         let writer = self.tree.writer;
-        if let EntryInfo::Dir(info) = &dir.info
-            && let Some(warning) = info.settings_left_out(&[SettingKind::StoragePolicy])
-        {
-            writer.progress.warn(&format!("{}: {warning}", dir.from));
-        }
         let Some(attrs) = dir.info.attrs() else {
             return Ok(CopiedAttrs::default());
         };

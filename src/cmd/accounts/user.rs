@@ -10,7 +10,6 @@ use dfs_client::{Client, EntryInfo, ListOptions, admin};
 use dfs_core::config::units::{exact_size, parse_size};
 use dfs_core::error::{Code, Error};
 use dfs_core::types::{DfsPath, Uid};
-use dfs_gateway_server::bucket::DIRECTORY_DEFAULT;
 use dfs_json::admin::{AddedUserJson, ListedUserJson, UserJson};
 use dfs_proto::{NewUser, RateLimits, UserChange, UserInfo};
 use std::time::Duration;
@@ -171,8 +170,7 @@ fn ensure_removable(users: &[UserInfo], name: &str) -> Result<Uid, Error> {
 
 /// Names the buckets and the snapshot schedules of a user.
 async fn note_what_stays(cx: &Context, client: &Client, uid: Uid, name: &str) -> Result<(), Error> {
-    let configured = cx.config.server.gateway.s3_directory.clone();
-    let buckets = configured.map_or_else(|| DfsPath::parse(DIRECTORY_DEFAULT), Ok)?;
+    let buckets = cx.config.server.gateway.buckets();
     let options = ListOptions {
         attrs: true,
         ..ListOptions::default()

@@ -4,7 +4,6 @@ use crate::output::error::{Denials, Outcome, print_note};
 use crate::support::context::Context;
 use dfs_client::location::without_scheme;
 use dfs_core::types::{DfsPath, Name};
-use dfs_gateway_server::bucket::DIRECTORY_DEFAULT;
 use dfs_gateway_server::expiry::{Report, Run};
 use dfs_json::LifecycleRunJson;
 
@@ -49,7 +48,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = if bucket.starts_with('/') {
         DfsPath::parse(&bucket)?
     } else {
-        DfsPath::parse(DIRECTORY_DEFAULT)?.join(&Name::parse(&bucket)?)?
+        cx.config
+            .server
+            .gateway
+            .buckets()
+            .join(&Name::parse(&bucket)?)?
     };
     let client = cx.connect().await?;
     let mut run = Run::start(&client, &path, dry_run).await?;

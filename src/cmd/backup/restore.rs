@@ -19,7 +19,6 @@ use dfs_client::location::Location;
 use dfs_client::{Progress, RestoreOptions};
 use dfs_core::error::Error;
 use dfs_core::types::DfsPath;
-use dfs_gateway_server::bucket::DIRECTORY_DEFAULT;
 use dfs_json::SyncJson;
 use dfs_json::backup::RestoreDryRunJson;
 use std::ffi::OsString;
@@ -120,12 +119,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             written => Ok(written?),
         };
     }
-    let buckets = match cx.config.server.gateway.s3_directory.clone() {
-        Some(directory) => directory,
-        None => DfsPath::parse(DIRECTORY_DEFAULT)?,
-    };
+    let buckets = cx.config.server.gateway.buckets();
     let has_buckets = remote
         .as_ref()
+        .filter(|_| backup.manifest.inherited.is_none())
         .map(|target| source.detect_buckets(&backup, target, buckets));
     if args.dry_run {
         let outcome = dry_run(&args, remote, source, &repository, &backup.manifest, cx).await;

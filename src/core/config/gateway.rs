@@ -23,6 +23,14 @@ pub struct GatewayConfig {
     pub cors_origins: Vec<String>,
 }
 
+impl GatewayConfig {
+    /// Returns the directory whose subdirectories are the buckets.
+    pub fn buckets(&self) -> DfsPath {
+        let default = || DfsPath::parse("/s3").expect("it is a valid path");
+        self.s3_directory.clone().unwrap_or_else(default)
+    }
+}
+
 /// Parses the address of a gateway. It must be numeric, and has no default port.
 ///
 /// # Errors

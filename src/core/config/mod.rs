@@ -317,6 +317,7 @@ impl ServerConfig {
         let memory = self.memory.unwrap_or_default();
         Ok(ServerSettings {
             data,
+            buckets: self.gateway.buckets(),
             chunks: self.chunks,
             listen: match self.listen {
                 Some(listen) => listen,

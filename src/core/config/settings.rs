@@ -2,7 +2,7 @@
 
 use crate::config::memory::Memory;
 use crate::config::values::Congestion;
-use crate::types::{Policy, SecretKey};
+use crate::types::{DfsPath, Policy, SecretKey};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -56,6 +56,8 @@ pub struct ServerSettings {
     pub max_failures: u32,
     /// A shard that this node leads is split automatically at this many entries. 0 disables this.
     pub split_entries: u64,
+    /// The directory whose subdirectories are the buckets.
+    pub buckets: DfsPath,
     /// A shard that this node leads is split automatically when it sustains this many operations
     /// per second. 0 disables this.
     pub split_rate: u64,

@@ -72,6 +72,7 @@ impl Node {
             cluster.clone(),
             chunks.clone(),
             coordinator.clone(),
+            config.buckets,
         );
         let recovery = Recovery::new(
             local.clone(),

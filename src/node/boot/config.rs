@@ -4,7 +4,7 @@ use crate::auth::identity::Identity;
 use crate::local::{Description, Local, OnExit};
 use crate::placement::component::SplitThresholds;
 use crate::work_limits::WorkLimits;
-use dfs_core::types::{ClusterId, NodeId};
+use dfs_core::types::{ClusterId, DfsPath, NodeId};
 use dfs_env::Env;
 use dfs_proto::NodeAddress;
 use dfs_raft::GroupOptions;
@@ -40,6 +40,8 @@ pub(crate) struct NodeConfig {
     pub raft: GroupOptions,
     /// Thresholds for automatically splitting the shards that this node leads.
     pub split_thresholds: SplitThresholds,
+    /// The directory whose subdirectories are the buckets.
+    pub buckets: DfsPath,
     /// Called when the node must stop.
     pub on_exit: OnExit,
 }

@@ -199,6 +199,7 @@ async fn start(
         max_failures: settings.max_failures,
         limits: WorkLimits::default(),
         raft: GroupOptions::default(),
+        buckets: settings.buckets.clone(),
         split_thresholds: SplitThresholds {
             pause: Duration::ZERO,
             entries: settings.split_entries,

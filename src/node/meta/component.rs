@@ -6,7 +6,7 @@ use crate::meta::lock_waiters::LockWaiters;
 use crate::meta::turns::Turns;
 use crate::replica::manager::Replicas;
 use crate::txn::coordinator::Coordinator;
-use dfs_core::types::{GroupId, SnapshotId};
+use dfs_core::types::{DfsPath, GroupId, SnapshotId};
 use dfs_env::Env;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -24,6 +24,8 @@ pub(crate) struct Meta {
     pub(super) cluster: Arc<Cluster>,
     pub(super) chunks: Arc<Chunks>,
     pub(super) coordinator: Arc<Coordinator>,
+    /// The directory whose subdirectories are the buckets.
+    pub(super) buckets: DfsPath,
     pub(super) lock_waiters: LockWaiters,
     pub(super) turns: Turns,
     /// The shards in which searches have found records of snapshots, by their ids. Only hints.
@@ -39,6 +41,7 @@ impl Meta {
         cluster: Arc<Cluster>,
         chunks: Arc<Chunks>,
         coordinator: Arc<Coordinator>,
+        buckets: DfsPath,
     ) -> Arc<Meta> {
         Arc::new(Meta {
             env,
@@ -46,6 +49,7 @@ impl Meta {
             cluster,
             chunks,
             coordinator,
+            buckets,
             lock_waiters: LockWaiters::default(),
             turns: Turns::default(),
             snapshot_records: Mutex::default(),

@@ -303,6 +303,17 @@ impl Meta {
         found.await.map(ClientResponse::Bucket)
     }
 
+    /// Serves `Documents`.
+    pub(crate) async fn documents(&self, caller: &Caller, path: DfsPath) -> Result<ClientResponse> {
+        let level = ReadLevel::Linearizable;
+        if path.is_snapshot_path() {
+            let query = SnapshotQuery::Documents;
+            return self.read_snapshot(caller, path, query, level).await;
+        }
+        let found = self.read_at(caller, path, level, |view, path| view.documents(path));
+        found.await.map(ClientResponse::Documents)
+    }
+
     /// Returns a page of the roots of the child shards below a directory.
     pub(crate) async fn shard_roots(
         &self,

@@ -50,6 +50,7 @@ impl Meta {
             SnapshotAnswer::Resolve(content) => ClientResponse::Versions(vec![content.file]),
             SnapshotAnswer::Xattrs(xattrs) => ClientResponse::Xattrs(xattrs),
             SnapshotAnswer::Policies(policies) => ClientResponse::Policy(policies),
+            SnapshotAnswer::Documents(info) => ClientResponse::Documents(info),
             SnapshotAnswer::Access(report) => ClientResponse::Access(*report),
         })
     }

@@ -65,7 +65,7 @@ impl Meta {
         self.cluster.ensure_quorum(shard)?;
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
-        buckets::admit_bucket_changes(caller, &mutation.ops)?;
+        buckets::admit_bucket_changes(caller, &self.buckets, &mutation.ops)?;
         validate_mutation(&mutation)?;
         if mutation.ops.iter().any(changes_storage) {
             Box::pin(self.admit_storage_changes(caller, &mutation)).await?;

@@ -286,6 +286,7 @@ impl TestProcess {
             max_failures: dfs_core::limits::FAILURES_MAX,
             limits: WorkLimits::SMALL,
             raft: GroupOptions::small(),
+            buckets: dfs_core::config::GatewayConfig::default().buckets(),
             split_thresholds: SplitThresholds::default(),
             on_exit: Arc::new(move |error| report.lock().push(error.to_string())),
         };

@@ -23,6 +23,7 @@ use crate::read::info::{
 use crate::read::lifecycle::LifecycleInfo;
 use crate::read::lock_query::{LockInfo, LockPage, LockQuery, LockResponse};
 use crate::read::scan::{ScanMode, ScanPage, ScanRequest};
+use crate::read::settings::DocumentsInfo;
 use crate::read::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
 use crate::read::validator::StatTag;
 use crate::watch::{Position, WatchRequest, WatchResponse};
@@ -89,6 +90,7 @@ calls! {
     Access { path: DfsPath, actions: Vec<Action>, who: AccessFor }
         -> AccessReport { Access(report) => report }
     Bucket { path: DfsPath, action: Option<PolicyAction> } -> BucketInfo { Bucket(info) => info }
+    Documents { path: DfsPath } -> DocumentsInfo { Documents(info) => info }
     Watch(request: WatchRequest) -> WatchResponse { Watch(response) => response }
     Delegation(request: DelegationRequest) -> DelegationResponse { Delegation(done) => done }
     Snapshots { path: DfsPath } -> DirSnapshots { Snapshots(listing) => listing }

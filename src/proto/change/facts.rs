@@ -240,9 +240,10 @@ impl Op {
             },
             Op::Administer { path, step } => match **step {
                 AdminStep::RecordRun { .. } => of_settings(path, Audit::IfDenied),
-                AdminStep::SetCeilings { .. } | AdminStep::NarrowAuthor(_) => {
-                    of_settings(path, Audit::Always)
-                }
+                AdminStep::SetCeilings { .. }
+                | AdminStep::NarrowAuthor(_)
+                | AdminStep::CopyDocument { .. }
+                | AdminStep::ReleaseFields(_) => of_settings(path, Audit::Always),
             },
             Op::SetPolicy { path, .. }
             | Op::SetDocument { path, .. }
@@ -493,6 +494,7 @@ fn of_snapshot(SnapshotOp { path, step }: &SnapshotOp) -> OpFacts<'_> {
         SnapshotStep::Create { .. }
         | SnapshotStep::Remove { .. }
         | SnapshotStep::SetSchedule { .. }
+        | SnapshotStep::SetScheduleFor { .. }
         | SnapshotStep::RemoveSchedule { .. }
         | SnapshotStep::Retire { .. }
         | SnapshotStep::RecordFailure { .. }

@@ -1,6 +1,6 @@
 //! What operations on the settings of a directory carry besides a policy.
 
-use dfs_access::User;
+use dfs_access::{Document, DocumentKind, PolicyFields, User};
 use dfs_core::types::{Ceilings, Extension, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +25,13 @@ pub enum AdminStep {
         old: Option<LifecycleRecord>,
         new: LifecycleRecord,
     },
+    /// Sets a document of another directory, with the author, the path and the owner that it has there.
+    CopyDocument {
+        kind: DocumentKind,
+        document: Document,
+    },
+    /// Lets the owner change these fields of the policy, although an administrator has set them.
+    ReleaseFields(PolicyFields),
 }
 
 /// The extension field of a bucket by which gateways share the runs of its lifecycle rules. A change of

@@ -55,6 +55,8 @@ pub enum SnapshotStep {
     /// Removes a snapshot that the command that created it no longer needs. Leaves a held one, and
     /// returns `Effect::Unchanged`; if that is temporary, it expires with its last hold.
     Retire { id: SnapshotId },
+    /// Like `SetSchedule`, as if this ordinary user had sent it. Only for administrators.
+    SetScheduleFor { every_ms: u64, keep: u32, user: Uid },
 }
 
 /// The attributes of a snapshot, which never change.

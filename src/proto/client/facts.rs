@@ -131,7 +131,9 @@ impl ClientRequest {
             R::Xattrs { path } | R::Policy { path } | R::Versions { path } => {
                 read(K::Other, Entry(path))
             }
-            R::Deleted { path } | R::Bucket { path, .. } => read(K::Other, dir(path)),
+            R::Deleted { path } | R::Documents { path } | R::Bucket { path, .. } => {
+                read(K::Other, dir(path))
+            }
             R::Access { path, .. } => read(K::Other, Entry(path)),
             R::Locks { paths } => read(K::Other, Locks(paths)),
             R::Multipart(MultipartQuery::Parts { path, .. }) => read(K::Other, Entry(path)),

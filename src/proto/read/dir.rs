@@ -3,7 +3,7 @@
 
 use dfs_access::DocumentKind;
 use dfs_core::types::{
-    Attrs, Ceilings, DirOrigin, DirTag, DirVersion, GroupId, Policy, Quota, RecursiveStats,
+    Attrs, DirOrigin, DirTag, DirVersion, GroupId, Policy, Quota, RecursiveStats,
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -145,27 +145,9 @@ impl DirInfo {
         self.documents |= 1 << kind as u8;
     }
 
-    /// Returns the kinds of settings that the directory has itself.
-    pub fn own_settings(&self) -> Vec<SettingKind> {
-        let policy = self.own_policy();
-        let all = [
-            (policy.storage_policy() != Policy::default()).then_some(SettingKind::StoragePolicy),
-            policy.versioning.map(|_| SettingKind::Versioning),
-            (policy.ceilings != Ceilings::NONE).then_some(SettingKind::Ceilings),
-            self.quota().is_set().then_some(SettingKind::Quota),
-            (self.documents != 0).then_some(SettingKind::Documents),
-        ];
-        all.into_iter().flatten().collect()
-    }
-
-    /// Names the settings that a copy lacks if it has only those that are `kept`; `None`: it lacks none.
-    pub fn settings_left_out(&self, kept: &[SettingKind]) -> Option<String> {
-        let left = self
-            .own_settings()
-            .into_iter()
-            .filter(|it| !kept.contains(it));
-        let names = Vec::from_iter(left.map(SettingKind::name));
-        (!names.is_empty()).then(|| format!("settings left out: {}", names.join(", ")))
+    /// Returns whether it has any document.
+    pub fn has_documents(&self) -> bool {
+        self.documents != 0
     }
 
     /// Returns whether this directory of a snapshot was the root of a child shard at that time. The
@@ -180,33 +162,10 @@ impl DirInfo {
     }
 }
 
-/// A part of the settings of a directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SettingKind {
-    StoragePolicy,
-    /// With Object Lock and the default retention.
-    Versioning,
-    Ceilings,
-    Quota,
-    Documents,
-}
-
-impl SettingKind {
-    fn name(self) -> &'static str {
-        match self {
-            Self::StoragePolicy => "storage policy",
-            Self::Versioning => "versioning",
-            Self::Ceilings => "ceilings",
-            Self::Quota => "quota",
-            Self::Documents => "bucket documents",
-        }
-    }
-}
-
 /// The validator of a directory and everything below it.
 ///
 /// Two directories of one cluster that have the same tag, live or in snapshots, have the same names,
-/// contents, attributes, extended attributes and own policies at every depth. Different tags prove
+/// contents, attributes, extended attributes and own settings at every depth. Different tags prove
 /// nothing: a merge or a move to another shard changes the tags of an unchanged tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SubtreeTag(pub [u8; 16]);

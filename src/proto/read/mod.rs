@@ -13,5 +13,6 @@ pub(crate) mod lifecycle;
 pub(crate) mod lock_query;
 pub(crate) mod routes;
 pub(crate) mod scan;
+pub(crate) mod settings;
 pub(crate) mod ticket;
 pub(crate) mod validator;

@@ -183,6 +183,10 @@ pub(crate) fn administer(
             *ceilings = if *reset { *set } else { set.or(*ceilings) };
         }
         AdminStep::NarrowAuthor(account) => record.settings.narrow_author(account),
+        AdminStep::ReleaseFields(fields) => {
+            record.settings.admin_fields = record.settings.admin_fields.without(*fields);
+        }
+        AdminStep::CopyDocument { .. } => unreachable!("it is applied like any document"),
         AdminStep::RecordRun { old, new } => {
             if new.position.len() + new.failure.as_ref().map_or(0, String::len)
                 > LifecycleRecord::BYTES_MAX

@@ -11,7 +11,7 @@ use crate::state::caller::Caller;
 use crate::state::intents::ensure_attached;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Invalid, Reason, Result};
-use dfs_proto::{Body, Op, OpOutput, OpResult};
+use dfs_proto::{AdminStep, Body, Op, OpOutput, OpResult};
 
 /// Runs one operation within this shard.
 pub(crate) fn run_op(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> Result<OpResult> {
@@ -91,7 +91,12 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             objects::set_document(batch, caller, path, *kind, text.as_deref())
         }
         Op::SetQuota { path, change } => attrs::set_quota(batch, caller, path, *change),
-        Op::Administer { path, step } => attrs::administer(batch, caller, path, step),
+        Op::Administer { path, step } => match &**step {
+            AdminStep::CopyDocument { kind, document } => {
+                objects::copy_document(batch, caller, path, *kind, document)
+            }
+            step => attrs::administer(batch, caller, path, step),
+        },
         Op::Undelete { path } => remove::undelete(batch, caller, path),
         Op::Check {
             path, precondition, ..

@@ -16,6 +16,7 @@ use crate::schema::steps::Principal;
 use crate::state::intents::has_path;
 use crate::state::permission::ancestors_of_root;
 use crate::state::resolve::{self, strip_shard_prefix};
+use crate::state::snapshots::home;
 use crate::state::write_batch::{WriteBatch, has_intents};
 use dfs_access::{
     Action, Ancestors, Bucket, Details, Permissions, SettingsStart, Subject, UnderPolicy,
@@ -26,7 +27,7 @@ use dfs_core::types::{
     Attrs, ChunkHash, ClusterIncarnation, DfsPath, DirOrigin, FileId, FileInfo, GroupId, Inode,
     Name,
 };
-use dfs_proto::{DirInfo, EntryInfo, SubtreeTag};
+use dfs_proto::{DirInfo, EntryInfo, FurtherSettings, ScheduleSetting, SubtreeTag};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -392,7 +393,16 @@ pub(super) fn dir_info(
     record: DirRecord,
 ) -> Result<DirInfo> {
     let own = record.inherited();
-    let tag = subtree_tag(shard, inode, &record, access.ancestors);
+    let may_list = access.may(Action::List, own.subject())?;
+    let mut further = FurtherSettings {
+        admin_fields: own.settings.admin_fields,
+        schedules: Vec::new(),
+    };
+    // Only the root of a shard is its own parent, and can have schedules.
+    if may_list && record.parent == inode {
+        further.schedules = home::schedule_settings(access.view)?;
+    }
+    let tag = subtree_tag(shard, inode, &record, access.ancestors, &further.schedules);
     let documents = &own.settings.documents;
     let origin = record.origin;
     let has_ranges = record.division().ranges > 0;
@@ -403,7 +413,7 @@ pub(super) fn dir_info(
     if access.has_policy(own.subject()) {
         dir.attrs.extensions.set(&UnderPolicy);
     }
-    if access.may(Action::List, own.subject())? {
+    if may_list {
         dir.set_subtree_tag(tag);
     } else {
         dir.withhold_stats();
@@ -413,6 +423,7 @@ pub(super) fn dir_info(
         dir.note_document(*kind);
     }
     dir.attrs.extensions.set_or_remove(&own.settings.quota);
+    dir.attrs.extensions.set_or_remove(&further);
     dir.set_origin(origin);
     dir.set_has_markers(has_markers && dir.is_readable());
     dir.set_without_ranges(has_ranges.then_some(shard));
@@ -434,6 +445,7 @@ fn subtree_tag(
     inode: Inode,
     dir: &DirRecord,
     ancestors: &Ancestors,
+    schedules: &[ScheduleSetting],
 ) -> Option<SubtreeTag> {
     if dir.stats.junctions > 0 {
         return None;
@@ -448,6 +460,8 @@ fn subtree_tag(
         dir.attrs.ctime,
         dir.stats.entries,
         bucket_digests(ancestors),
+        // They are outside the tree, so a change of them takes no revision.
+        schedules,
     );
     let hash = codec::with_encoded(&state, ChunkHash::of).0;
     Some(SubtreeTag(

@@ -309,9 +309,10 @@ fn changes_access(entry: &RestoreEntry, mode: u16, owner: (Uid, Gid), sets_owner
 
 /// Returns whether a directory would get another policy or quota.
 fn changes_settings(entry: &RestoreEntry, dir: &DirInfo, sets_quota: bool) -> bool {
-    let RestoreContent::Dir(policy, _, quota) = &entry.content else {
+    let RestoreContent::Dir(settings, _) = &entry.content else {
         return false;
     };
+    let (policy, quota) = (settings.policy, &settings.quota);
     let present = dir.own_policy();
     policy.or(&present) != present || (sets_quota && quota.is_set() && *quota != dir.quota())
 }

@@ -206,7 +206,7 @@ impl TreeRestore<'_> {
             };
             if let RestoreContent::Dir(policy, ..) = &entry.content
                 && !self.options.archive
-                && policy.or(&present) != present
+                && policy.policy.storage_policy().or(&present) != present
             {
                 *self.dropped_policies.lock() += 1;
             }
@@ -227,6 +227,7 @@ impl TreeRestore<'_> {
                 attrs: self.attrs_of(&entry),
             });
             if let RestoreContent::Dir(policy, ..) = entry.content
+                && let policy = Box::new(policy.policy.storage_policy())
                 && self.options.archive
                 && *policy != Policy::default()
             {
@@ -256,9 +257,10 @@ impl TreeRestore<'_> {
     /// Returns the operation that gives a directory its quota. It is sent last, because the tree may
     /// have been above its limits.
     fn quota_op(&self, entry: &RestoreEntry, existing: Option<&EntryInfo>) -> Option<Op> {
-        let RestoreContent::Dir(.., quota) = entry.content else {
+        let RestoreContent::Dir(settings, _) = &entry.content else {
             return None;
         };
+        let quota = settings.quota;
         if !quota.is_set() || matches!(existing, Some(EntryInfo::Dir(dir)) if dir.quota() == quota)
         {
             return None;
@@ -290,10 +292,10 @@ impl TreeRestore<'_> {
             return None;
         }
         match entry.content {
-            RestoreContent::Dir(_, DirOrigin::Marker, _) => {
+            RestoreContent::Dir(_, DirOrigin::Marker) => {
                 put_marker(&entry.path, &self.attrs_of(entry).changes)
             }
-            RestoreContent::Dir(_, DirOrigin::Implicit, _) if entry.path != *self.root => {
+            RestoreContent::Dir(_, DirOrigin::Implicit) if entry.path != *self.root => {
                 delete_marker(&entry.path)
             }
             _ => None,

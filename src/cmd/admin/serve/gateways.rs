@@ -9,7 +9,7 @@ use dfs_core::types::{DfsPath, SecretKey};
 use dfs_env::Env;
 use dfs_env::real::limits::spare_open_files;
 use dfs_gateway_s3::S3Options;
-use dfs_gateway_server::bucket::{Cors, DIRECTORY_DEFAULT};
+use dfs_gateway_server::bucket::Cors;
 use dfs_gateway_server::expiry::run_on_schedule;
 use dfs_gateway_server::{Gateway, Listener, LocalNode, Tls};
 use dfs_node::NodeHandle;
@@ -107,10 +107,7 @@ impl Gateways {
         let changes = node.credential_changes();
         let transfer_bytes = self.memory.gateway_transfer_bytes();
         let memory = MemoryPool::new(transfer_bytes, transfer_bytes);
-        let directory = match self.config.s3_directory.clone() {
-            Some(directory) => directory,
-            None => DfsPath::parse(DIRECTORY_DEFAULT)?,
-        };
+        let directory = self.config.buckets();
         let client = tokio::select! {
             prepared = self.prepare(env, &node, &memory, &directory) => prepared?,
             () = &mut stop => return Ok(()),

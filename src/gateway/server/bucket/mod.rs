@@ -10,4 +10,4 @@ mod store;
 
 pub use cors::Cors;
 pub use name::check_name;
-pub use store::{BucketConfig, Buckets, DIRECTORY_DEFAULT};
+pub use store::{BucketConfig, Buckets};

@@ -16,9 +16,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// The directory of the buckets, unless `s3_directory` is set.
-pub const DIRECTORY_DEFAULT: &str = "/s3";
-
 /// How long a gateway uses the documents that it has read. Nodes of all versions must agree on it.
 const LEASE: Duration = Duration::from_secs(1);
 /// Allows for clocks that run at different rates.

@@ -4,7 +4,7 @@ use super::history::Candidate;
 use super::report::Outcome;
 use dfs_client::access::lifecycle::{Due, Lifecycle, Stage, Subject};
 use dfs_client::access::{Action, TAGS_XATTR, has_own_permissions};
-use dfs_client::types::{Attrs, DfsPath, DirOrigin, FileVersion, Kind, VersionId, Xattrs};
+use dfs_client::types::{Attrs, DfsPath, DirOrigin, FileVersion, Kind, Policy, VersionId, Xattrs};
 use dfs_client::{AccessFor, AccessReason, OpIds, Reason, Result, VersionStep};
 use dfs_client::{
     Client, Code, Effect, EntryInfo, ExpiryState, LifecycleInfo, MultipartInfo, MultipartRef,
@@ -122,7 +122,9 @@ impl Actions {
             origin => origin == Some(DirOrigin::Marker),
         };
         // The shard would keep such a directory too, but a dry run does not ask it.
-        let must_stay = !dir.own_settings().is_empty()
+        let must_stay = dir.own_policy() != Policy::default()
+            || dir.quota().is_set()
+            || dir.has_documents()
             || has_own_permissions(
                 &dir.attrs,
                 dir.origin().unwrap_or_default(),

@@ -89,6 +89,7 @@ fn action(request: &ClientRequest) -> Action {
         R::Chunks(ChunkQuery::RepairTicket) => Action::act("repair", json!({"from_backup": true})),
         R::Lifecycle { .. } => named("lifecycle run"),
         R::Deleted { .. } => named("undelete list"),
+        R::Documents { .. } => named("documents get"),
         R::Bucket { action, .. } => named(action.map_or("bucket read", |it| it.name())),
         R::Access { .. } => named("access"),
         R::Snapshots { .. } | R::ShardRoots { .. } => named("snapshot ls"),
@@ -160,6 +161,12 @@ fn change(op: &Op) -> Action {
                 Action::act("ceiling set", json!({"ceilings": set, "reset": reset}))
             }
             AdminStep::NarrowAuthor(user) => Action::act("author narrow", json!({"uid": user.uid})),
+            AdminStep::CopyDocument { kind, document } => {
+                let author = &document.author;
+                let args = json!({"author": author.uid, "admin": author.admin});
+                Action::act(kind.write_action(false).name(), args)
+            }
+            AdminStep::ReleaseFields(_) => Action::act("policy release", json!(null)),
             AdminStep::RecordRun { .. } => named("lifecycle run"),
         },
         Op::Link { .. } => named("link"),
@@ -225,6 +232,14 @@ fn snapshot(step: &SnapshotStep) -> Action {
         }
         SnapshotStep::SetSchedule { every_ms, keep } => {
             let args = json!({"every_ms": every_ms, "keep": keep});
+            Action::act("snapshot schedule set", args)
+        }
+        SnapshotStep::SetScheduleFor {
+            every_ms,
+            keep,
+            user,
+        } => {
+            let args = json!({"every_ms": every_ms, "keep": keep, "uid": user});
             Action::act("snapshot schedule set", args)
         }
         SnapshotStep::RemoveSchedule { every_ms } => {

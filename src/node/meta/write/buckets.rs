@@ -3,18 +3,19 @@
 use crate::caller::Caller;
 use dfs_access::Role;
 use dfs_core::error::{Code, Error, Result};
-use dfs_proto::{MultipartStep, ObjectStep, Op, VersionStep};
+use dfs_core::types::DfsPath;
+use dfs_proto::{AdminStep, MultipartStep, ObjectStep, Op, VersionStep};
 
-/// Checks the sender and the text of each document. Only a gateway knows which directories are buckets.
+/// Checks the sender and the text of each document. A user's own client may set documents only in
+/// `buckets`, this node's directory of buckets. A gateway may have another.
 ///
 /// # Errors
 /// `denied` for a user's own client; `usage` for a text that is not valid.
-pub(super) fn admit_bucket_changes(caller: &Caller, ops: &[Op]) -> Result<()> {
+pub(super) fn admit_bucket_changes(caller: &Caller, buckets: &DfsPath, ops: &[Op]) -> Result<()> {
     let is_from_gateway = caller.key.is_some() || caller.context.role == Role::Anonymous;
     for op in ops {
-        if !is_from_gateway && !caller.admin && needs_gateway(op) {
-            let why =
-                "only a gateway or an administrator sets a bucket's documents and public ACLs";
+        if !is_from_gateway && !caller.admin && needs_gateway(op, buckets) {
+            let why = "only a gateway or an administrator sets public ACLs, or documents outside a bucket";
             return Err(Error::new(Code::Denied, why).hint("use S3 or the console"));
         }
         if let Op::SetDocument {
@@ -25,13 +26,19 @@ pub(super) fn admit_bucket_changes(caller: &Caller, ops: &[Op]) -> Result<()> {
         {
             kind.validate(path, text).map_err(|error| error.at(path))?;
         }
+        if let Op::Administer { path, step } = op
+            && let AdminStep::CopyDocument { kind, document } = &**step
+        {
+            let validated = kind.validate(&document.path, &document.text);
+            validated.map_err(|error| error.at(path))?;
+        }
     }
     Ok(())
 }
 
-fn needs_gateway(op: &Op) -> bool {
+fn needs_gateway(op: &Op, buckets: &DfsPath) -> bool {
     match op {
-        Op::SetDocument { .. } => true,
+        Op::SetDocument { path, .. } => path.parent().as_ref() != Some(buckets),
         Op::Object(op) => match &op.step {
             ObjectStep::Put(object) => object.acl.is_some(),
             ObjectStep::PutDirMarker { acl, .. }
@@ -47,11 +54,10 @@ fn needs_gateway(op: &Op) -> bool {
 mod tests {
     use super::*;
     use dfs_access::DocumentKind;
-    use dfs_core::types::DfsPath;
 
     #[test]
-    fn only_an_administrator_sends_a_document_directly_and_only_a_valid_one() {
-        let admit = |admin, text: &str| {
+    fn a_user_sends_a_document_only_to_a_bucket_and_only_a_valid_one() {
+        let admit = |admin, buckets: &str, text: &str| {
             let op = Op::SetDocument {
                 path: DfsPath::parse("/b").unwrap(),
                 kind: DocumentKind::Acl,
@@ -61,10 +67,12 @@ mod tests {
                 admin,
                 ..Caller::first_admin()
             };
-            admit_bucket_changes(&caller, &[op]).map_err(|error| error.code)
+            admit_bucket_changes(&caller, &DfsPath::parse(buckets).unwrap(), &[op])
+                .map_err(|error| error.code)
         };
-        assert_eq!(admit(true, "public-read"), Ok(()));
-        assert_eq!(admit(true, "other"), Err(Code::Usage));
-        assert_eq!(admit(false, "public-read"), Err(Code::Denied));
+        assert_eq!(admit(true, "/s3", "public-read"), Ok(()));
+        assert_eq!(admit(true, "/s3", "other"), Err(Code::Usage));
+        assert_eq!(admit(false, "/s3", "public-read"), Err(Code::Denied));
+        assert_eq!(admit(false, "/", "public-read"), Ok(()));
     }
 }

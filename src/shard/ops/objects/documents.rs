@@ -7,7 +7,7 @@ use crate::state::caller::Caller;
 use crate::state::permission::authorize;
 use crate::state::write_batch::WriteBatch;
 use dfs_access::{Action, Details, Document, DocumentKind, Documents};
-use dfs_core::error::{Invalid, Reason};
+use dfs_core::error::{AccessReason, Invalid, Reason};
 use dfs_core::types::{DfsPath, Precondition};
 use dfs_proto::OpOutput;
 use std::sync::Arc;
@@ -19,6 +19,35 @@ pub(crate) fn set_document(
     path: &DfsPath,
     kind: DocumentKind,
     text: Option<&str>,
+) -> StepResult<OpOutput> {
+    store(batch, caller, path, kind, text, None)
+}
+
+/// Applies `AdminStep::CopyDocument`.
+pub(crate) fn copy_document(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+    kind: DocumentKind,
+    original: &Document,
+) -> StepResult<OpOutput> {
+    if !caller.user.admin {
+        return reject(AccessReason::OnlyAdmin);
+    }
+    if original.author.groups.len() > Document::AUTHOR_GROUPS_MAX {
+        return reject(Reason::Invalid(Invalid::Payload));
+    }
+    let text = Some(original.text.as_str());
+    store(batch, caller, path, kind, text, Some(original))
+}
+
+fn store(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+    kind: DocumentKind,
+    text: Option<&str>,
+    original: Option<&Document>,
 ) -> StepResult<OpOutput> {
     if path.is_root() {
         return reject(Reason::IsRoot);
@@ -53,15 +82,15 @@ pub(crate) fn set_document(
     batch.charge((bytes + stored_bytes) as u64)?;
     documents.remove(&kind);
     if let Some(text) = text {
-        if kind.is_public(path, text) {
+        if kind.is_public(original.map_or(path, |it| &it.path), text) {
             authorize(batch, caller, Action::Publish, at, &found.entry, details)?;
         }
-        let document = Document {
+        let document = original.cloned().unwrap_or_else(|| Document {
             text: text.to_owned(),
             author: caller.user.user.clone(),
             path: path.clone(),
             owner: record.attrs.uid,
-        };
+        });
         documents.insert(kind, document);
     }
     record.settings.documents = Documents::new(documents).map(Arc::new);

@@ -17,7 +17,7 @@ mod restore;
 mod versions;
 
 pub(crate) use change::apply;
-pub(crate) use documents::set_document;
+pub(crate) use documents::{copy_document, set_document};
 pub(crate) use paths::{clear_hidden, is_versioned, target};
 pub(crate) use prune::prune_dirs;
 pub(crate) use restore::restore_version;

@@ -83,7 +83,15 @@ fn apply(
         }
         SnapshotStep::Release { id, holder } => holds::release(batch, caller, *id, *holder)?,
         SnapshotStep::SetSchedule { every_ms, keep } => {
-            schedules::set(batch, caller, *every_ms, *keep)?;
+            schedules::set(batch, caller, *every_ms, *keep, None)?;
+            Effect::Changed
+        }
+        SnapshotStep::SetScheduleFor {
+            every_ms,
+            keep,
+            user,
+        } => {
+            schedules::set(batch, caller, *every_ms, *keep, Some(*user))?;
             Effect::Changed
         }
         SnapshotStep::RemoveSchedule { every_ms } => {
@@ -102,6 +110,9 @@ pub(crate) fn authorize(
 ) -> StepResult<Entry> {
     ensure_attached(batch)?;
     validate(&op.step)?;
+    if matches!(op.step, SnapshotStep::SetScheduleFor { .. }) && !caller.user.admin {
+        return reject(AccessReason::OnlyAdmin);
+    }
     let (location, found) = find_subject(batch, caller, &op.path, Precondition::Any)?;
     let dir = found.entry;
     if dir.file().is_some() {
@@ -140,6 +151,7 @@ fn validate(step: &SnapshotStep) -> StepResult<()> {
             name: Some(name), ..
         } => resolve::check_name(name),
         SnapshotStep::SetSchedule { every_ms, keep }
+        | SnapshotStep::SetScheduleFor { every_ms, keep, .. }
             if !(SCHEDULE_EVERY_MS_MIN..=SCHEDULE_EVERY_MS_MAX).contains(every_ms)
                 || !(1..=SCHEDULE_KEEP_MAX).contains(keep) =>
         {
@@ -152,9 +164,9 @@ fn validate(step: &SnapshotStep) -> StepResult<()> {
 /// Returns why a directory that is not a shard's root, and so has no snapshots, rejects a step.
 fn reason_without_home(step: &SnapshotStep) -> Reason {
     match step {
-        SnapshotStep::Create { .. } | SnapshotStep::SetSchedule { .. } => {
-            Reason::PreparationOutdated
-        }
+        SnapshotStep::Create { .. }
+        | SnapshotStep::SetSchedule { .. }
+        | SnapshotStep::SetScheduleFor { .. } => Reason::PreparationOutdated,
         SnapshotStep::RemoveSchedule { .. } => Reason::NoSuchSchedule,
         _ => Reason::NoSuchSnapshot,
     }

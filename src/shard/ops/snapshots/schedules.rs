@@ -15,21 +15,22 @@ use crate::state::{resolve, transactions};
 use dfs_access::User;
 use dfs_core::error::{AccessReason, Reason};
 use dfs_core::limits::SCHEDULES_MAX;
-use dfs_core::types::{Extensions, SnapshotOrigin, Timestamp, WallTime};
+use dfs_core::types::{Extensions, SnapshotOrigin, Timestamp, Uid, WallTime};
 use dfs_proto::ScheduleInfo;
 
-/// Applies `SnapshotStep::SetSchedule`. A new schedule is due at once.
+/// Applies `SnapshotStep::SetSchedule`, or with a `user` `SetScheduleFor`. A new schedule is due at once.
 pub(super) fn set(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     every_ms: u64,
     keep: u32,
+    user: Option<Uid>,
 ) -> StepResult<()> {
     let mut record = home::record(batch)?;
     let mut info = ScheduleInfo {
         every_ms,
         keep,
-        author: caller.user.uid,
+        author: user.unwrap_or(caller.user.uid),
         last: None,
         next: caller.wall.wall_time(),
         error: None,
@@ -48,7 +49,7 @@ pub(super) fn set(
     }
     let schedule = Schedule {
         info,
-        by_admin: caller.user.admin,
+        by_admin: caller.user.admin && user.is_none(),
         extensions: Extensions::default(),
     };
     record.schedules.insert(every_ms, schedule);

@@ -11,7 +11,7 @@ use dfs_core::types::{
     BlobId, DfsPath, DirTag, FileVersion, GroupId, Inode, Name, PageId, Policy, Revision,
     SnapshotId, Xattrs,
 };
-use dfs_proto::{AccessReport, EntryInfo, Origin, SeenAt};
+use dfs_proto::{AccessReport, DocumentsInfo, EntryInfo, Origin, SeenAt};
 use serde::{Deserialize, Serialize};
 
 /// What a read asks about its path. Each has the permissions and errors of the live read.
@@ -40,13 +40,14 @@ pub enum SnapshotQuery {
         attrs: bool,
     },
     Access(Box<AccessQuery>),
+    Documents,
 }
 
 impl SnapshotQuery {
     /// Returns what the user must be allowed to do.
     pub(super) fn action(&self) -> Action {
         match self {
-            Self::Stat | Self::Policies | Self::Access(_) => Action::Lookup,
+            Self::Stat | Self::Policies | Self::Access(_) | Self::Documents => Action::Lookup,
             Self::List { attrs, .. } | Self::ListFrom { attrs, .. } => listing_action(*attrs),
             Self::Resolve { .. } | Self::Xattrs => Action::Read,
         }
@@ -66,6 +67,7 @@ pub enum SnapshotAnswer {
     Xattrs(Xattrs),
     Policies(Vec<(DfsPath, Policy)>),
     Access(Box<AccessReport>),
+    Documents(DocumentsInfo),
 }
 
 /// How far a read has got.

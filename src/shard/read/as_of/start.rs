@@ -16,7 +16,7 @@ use dfs_core::types::{
     Attrs, ChunkHash, DfsPath, DirVersion, Kind, Name, RecursiveStats, SnapshotId, SnapshotPath,
     Xattrs,
 };
-use dfs_proto::{DirInfo, EntryInfo, SeenAt};
+use dfs_proto::{DirInfo, DocumentsInfo, EntryInfo, SeenAt};
 use dfs_store::KeyspaceRead;
 use std::rc::Rc;
 
@@ -181,6 +181,7 @@ impl SnapshotReader<'_> {
             SnapshotQuery::Policies => {
                 SnapshotAnswer::Policies(UserView::unchecked(&self.view).policies(dir)?)
             }
+            SnapshotQuery::Documents => SnapshotAnswer::Documents(DocumentsInfo::default()),
             SnapshotQuery::Resolve { .. } => return Err(Reason::IsDir.at(path)),
             SnapshotQuery::Access(query) => {
                 SnapshotAnswer::Access(query.answer(access, own.subject(), None)?.into())

@@ -5,6 +5,7 @@ use crate::read::as_of::progress::{
     ContentRecord, PendingRead, ReadProgress, ResumedReads, SnapshotAnswer, SnapshotQuery,
 };
 use crate::read::as_of::reader::{SnapshotDir, SnapshotReader, shown_dir, shown_file};
+use crate::read::bucket::documents_info;
 use crate::read::content::{ResolvedContent, splits_after, without_users};
 use crate::read::decisions::{PathAccess, ShownXattrs, path_in};
 use crate::read::listing::list::{bare_info, listed_bytes, page_limit};
@@ -216,6 +217,11 @@ impl SnapshotReader<'_> {
                 read.load_xattrs(shown, record.attrs.xattrs);
             }
             SnapshotQuery::Policies => access.ensure(action, own.subject())?,
+            SnapshotQuery::Documents => {
+                let documents = dir.ignored.as_ref().or(own.settings.documents.as_ref());
+                let info = documents_info(access, own.subject(), documents.map(|it| &**it))?;
+                read.answer = Some(SnapshotAnswer::Documents(info));
+            }
             SnapshotQuery::Access(query) => {
                 let report = query.answer(access, own.subject(), None)?;
                 read.answer = Some(SnapshotAnswer::Access(report.into()));
@@ -348,7 +354,9 @@ impl SnapshotReader<'_> {
                 access.ensure(action, subject)?;
                 read.answer = Some(SnapshotAnswer::Stat(shown_file(access, row, file)?.into()));
             }
-            SnapshotQuery::List { .. } | SnapshotQuery::ListFrom { .. } => {
+            SnapshotQuery::List { .. }
+            | SnapshotQuery::ListFrom { .. }
+            | SnapshotQuery::Documents => {
                 return Err(access.failure(action, Reason::NotDir { kind: file.kind() }));
             }
             &SnapshotQuery::Resolve { version, as_owner } => {

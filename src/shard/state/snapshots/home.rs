@@ -13,7 +13,7 @@ use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Inode, Name};
-use dfs_proto::{DirSnapshots, SnapshotInfo};
+use dfs_proto::{DirSnapshots, ScheduleSetting, SnapshotInfo};
 use dfs_store::KeyspaceRead;
 
 /// The prefix of the snapshots. Their range ends at [`RECORD_KEY`].
@@ -54,6 +54,17 @@ pub fn by_age(view: &dyn KeyspaceRead) -> Result<Vec<(Name, DirSnapshot)>> {
 pub fn record(view: &dyn KeyspaceRead) -> Result<HomeRecord> {
     let row = view.get(RECORD_KEY)?;
     row.map_or(Ok(HomeRecord::default()), |row| decode(&row))
+}
+
+/// Returns the schedules of the shard's root as a copy of it needs them.
+pub(crate) fn schedule_settings(view: &dyn KeyspaceRead) -> Result<Vec<ScheduleSetting>> {
+    let schedules = record(view)?.schedules.into_values();
+    let settings = schedules.map(|it| ScheduleSetting {
+        every_ms: it.info.every_ms,
+        keep: it.info.keep,
+        user: (!it.by_admin).then_some(it.info.author),
+    });
+    Ok(settings.collect())
 }
 
 /// Returns what clients get about the shard's root, without checking any permission.

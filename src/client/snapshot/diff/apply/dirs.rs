@@ -9,8 +9,8 @@ use crate::sync::SyncChange;
 use crate::upload::tree::markers::{delete_marker, put_marker};
 use crate::upload::tree::read_only::chmod;
 use dfs_core::error::Result;
-use dfs_core::types::{Attrs, DfsPath, DirOrigin, Policy, Precondition, QuotaChange, Xattrs};
-use dfs_proto::{AdminStep, AttrChanges, EntryInfo, ModeChange, Op, Removal, SettingKind};
+use dfs_core::types::{Attrs, DfsPath, DirOrigin, Policy, Precondition, Xattrs};
+use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op, Removal};
 use futures::future::try_join;
 use std::collections::BTreeMap;
 
@@ -67,7 +67,6 @@ impl Applier<'_> {
                     }
                     // The walk reports an old directory that is unreadable. It still gets its mode.
                     self.plan_copy(dir, wanted.changes, old_xattrs.unwrap_or_default(), plan)?;
-                    self.plan_limits(dir, plan)?;
                 }
             }
         }
@@ -224,54 +223,6 @@ impl Applier<'_> {
                 present,
             });
         }
-    }
-
-    /// Restores the quota and the ceilings in an administrator's rollback; last, because the tree may have
-    /// been above them. Warns of all other settings that the target does not get.
-    fn plan_limits(&self, dir: &EntryDiff, plan: &mut DirPlan) -> Result<()> {
-        let Some(EntryInfo::Dir(new)) = &dir.new else {
-            return Ok(());
-        };
-        let path = self.job.target.path(&dir.path)?;
-        let set = new.own_policy().ceilings;
-        let mut kept = vec![SettingKind::StoragePolicy];
-        if let Some(EntryInfo::Dir(old)) = &dir.old {
-            kept.extend(old.own_settings().into_iter().filter(|kind| match kind {
-                SettingKind::Quota => old.quota() == new.quota(),
-                SettingKind::Ceilings => old.own_policy().ceilings == set,
-                _ => true,
-            }));
-        }
-        if self.job.mapper.is_admin && matches!(self.job.mode, ApplyMode::Rollback(_)) {
-            for kind in new
-                .own_settings()
-                .into_iter()
-                .filter(|it| !kept.contains(it))
-            {
-                let path = path.clone();
-                let op = match kind {
-                    SettingKind::Quota => Op::SetQuota {
-                        path,
-                        change: QuotaChange::to(new.quota()),
-                    },
-                    SettingKind::Ceilings => Op::Administer {
-                        path,
-                        step: Box::new(AdminStep::SetCeilings { set, reset: true }),
-                    },
-                    _ => continue,
-                };
-                plan.end_with(&dir.path, dir.old.as_ref().map(|_| SyncChange::Update), op);
-            }
-            kept.extend([SettingKind::Quota, SettingKind::Ceilings]);
-        }
-        if let Some(warning) = new.settings_left_out(&kept) {
-            let source = self.job.source.path(&dir.path)?;
-            self.tree
-                .writer
-                .progress
-                .warn(&format!("{source}: {warning}"));
-        }
-        Ok(())
     }
 
     /// Sets policies. One with a redundancy or a compression is sent alone, because the target may
