@@ -68,6 +68,7 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
             next: Some(b"d0".into()),
         }),
         ClientResponse::Bucket(dfs_proto::BucketInfo::default()),
+        ClientResponse::Documents(dfs_proto::DocumentsInfo::default()),
         ClientResponse::Lifecycle(LifecycleInfo {
             bucket: file().attrs.id,
             rules: "{}".into(),

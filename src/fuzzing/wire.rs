@@ -223,6 +223,7 @@ fn namespace_requests() -> Vec<ClientRequest> {
             with_position: false,
         },
         ClientRequest::Xattrs { path: path("/f") },
+        ClientRequest::Documents { path: path("/f") },
         ClientRequest::Policy { path: path("/d") },
         ClientRequest::Versions { path: path("/f") },
         ClientRequest::Deleted { path: path("/") },

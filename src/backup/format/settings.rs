@@ -276,3 +276,35 @@ impl From<BackupDocument> for Document {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALL: &str = concat!(
+        r#"{"versioning":{"retained":{"compliance":true,"duration_ms":5,"in_years":false}},"#,
+        r#""ceilings":{"trash_ms_max":1,"retention_ms_max":null,"no_compliance":false,"#,
+        r#""no_public_access":true,"no_snapshots":false},"owner_fields":1024,"#,
+        r#""documents":{"acl":{"text":"public-read","path":"/s3/b","owner":7,"uid":0,"gid":0,"#,
+        r#""groups":[3],"admin":true}},"withheld":{"policy":true},"#,
+        r#""schedules":[{"every_ms":1000,"keep":2,"uid":7}]}"#
+    );
+
+    fn decode(json: &str) -> BackupSettings {
+        serde_json::from_str(json).unwrap()
+    }
+
+    #[test]
+    fn every_field_survives_a_round_trip() {
+        let settings = decode(ALL).complete(Policy::default(), Quota::default());
+        assert!(settings.is_untrusted && decode(ALL).is_valid());
+        let stored = BackupSettings::of(&settings).unwrap();
+        assert_eq!(serde_json::to_string(&stored).unwrap(), ALL);
+    }
+
+    #[test]
+    fn an_unknown_or_oversized_document_is_invalid() {
+        assert!(!decode(&ALL.replace(r#""acl""#, r#""later""#)).is_valid());
+        assert!(!decode(&ALL.replace("public-read", &"x".repeat(1 << 15))).is_valid());
+    }
+}

@@ -254,6 +254,7 @@ fn reads_of(at: &str) -> Vec<ClientRequest> {
         resolve(true),
         R::Xattrs { path: at() },
         R::Policy { path: at() },
+        R::Documents { path: at() },
         R::Versions { path: at() },
         R::Deleted { path: at() },
         R::Snapshots { path: at() },
