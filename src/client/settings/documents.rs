@@ -117,10 +117,8 @@ fn block(sides: Comparison<'_>, present: Option<&Document>, wanted: Option<&Docu
     };
     let target = if sides.clears { new } else { both };
     let mut interim = both;
-    // The source may have got a public document before its block.
-    if is_public(sides.wanted, DocumentKind::Acl) {
-        interim.block_public_acls = old.block_public_acls && target.block_public_acls;
-    }
+    // The source may have got a public ACL or policy before its block. Any object may have such an ACL.
+    interim.block_public_acls = old.block_public_acls && target.block_public_acls;
     if is_public(sides.wanted, DocumentKind::Policy) {
         interim.block_public_policy = old.block_public_policy && target.block_public_policy;
     }

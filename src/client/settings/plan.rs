@@ -110,8 +110,11 @@ pub(crate) fn plan(
     if base.is_some() && caller.is_admin && rule(BUCKET_POLICY) == SettingRule::Match {
         exempt_mirror(&mut plan, wanted, present);
     }
-    // The present policy could forbid the other steps.
+    // A policy could forbid the other steps.
     plan.first.sort_by_key(|step| step.kind != BUCKET_POLICY);
+    if !documents::is_public(wanted, DocumentKind::Policy) {
+        plan.last.sort_by_key(|step| step.kind == BUCKET_POLICY);
+    }
     if plan.drops_restriction {
         drop_grants(&mut plan);
     }
