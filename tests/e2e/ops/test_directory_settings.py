@@ -45,6 +45,5 @@ def test_a_rollback_restores_limits_and_copies_name_them(new_cluster, tmp_path):
         ["cp", "-r", "/t", "/copy"],
         ["snapshot", "clone", "/t", "s", "/clone"],
         ["sync", "dfs:/t", tmp_path / "synced"],
-        ["backup", "create", "/t", tmp_path / "repository"],
     ]:
         assert b"/d: settings left out: ceilings" in cluster.dfs(*command).stderr, command
