@@ -1,7 +1,7 @@
 //! Pure: classifies errors for retries, and converts them into the errors that callers see.
 
 use dfs_core::error::{AccessReason, Code, Error, Reason, Result, VersioningReason};
-use dfs_core::types::{DfsPath, GroupId};
+use dfs_core::types::{DfsPath, GroupId, NodeId};
 
 /// Returns true for failures that a retry may resolve, and that other files would meet too.
 pub(crate) fn is_transient(error: &Error) -> bool {
@@ -24,6 +24,33 @@ pub(crate) fn user_error(error: Error) -> Error {
         .hint("try again later, or with a longer --timeout"),
         _ => error,
     }
+}
+
+/// Returns the error for owners that are down. It is final if all `owners` are.
+pub(crate) fn owners_down(mut down: Vec<NodeId>, owners: usize) -> Error {
+    down.sort_unstable();
+    let error = Error::chunk_offline(&down);
+    if down.len() < owners {
+        return Error::unavailable(error.message);
+    }
+    error
+}
+
+/// Returns true if the node's copy is corrupt or missing; another node may have an intact one. A
+/// missing chunk counts because the version refers to it.
+pub(crate) fn is_bad_copy(error: &Error) -> bool {
+    matches!(error.code, Code::Corrupt | Code::NotFound)
+}
+
+/// Converts the last node's error about its copy into an error about the file.
+pub(crate) fn no_intact_copy(error: &Error) -> Error {
+    let place = match &error.path {
+        Some(path) => format!("{path}: "),
+        None => String::new(),
+    };
+    let mut lost = Error::from(Reason::ChunkLost);
+    lost.message = format!("{} ({place}{})", lost.message, error.message);
+    lost
 }
 
 /// Returns the error for a response that does not fit its request; `what` describes the expected one.

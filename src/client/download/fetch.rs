@@ -2,7 +2,10 @@
 //! one is slow, down or has a corrupt copy. An owner that is busy with the same user's other
 //! requests has not failed and is retried. Every read of a chunk goes through this file.
 
-use crate::api::error::{invalid_response, is_transient, is_transient_or_offline, user_error};
+use crate::api::error::{
+    invalid_response, is_bad_copy, is_transient, is_transient_or_offline, no_intact_copy,
+    owners_down, user_error,
+};
 use crate::client::Client;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
@@ -485,31 +488,4 @@ impl<S: Sink> ChunkFetch<'_, S> {
             self.reported = now;
         }
     }
-}
-
-/// Returns the error for owners that are down. It is final if all `owners` are.
-fn owners_down(mut down: Vec<NodeId>, owners: usize) -> Error {
-    down.sort_unstable();
-    let error = Error::chunk_offline(&down);
-    if down.len() < owners {
-        return Error::unavailable(error.message);
-    }
-    error
-}
-
-/// Returns true if the node's copy is corrupt or missing; another node may have an intact one. A
-/// missing chunk counts because the version refers to it.
-fn is_bad_copy(error: &Error) -> bool {
-    matches!(error.code, Code::Corrupt | Code::NotFound)
-}
-
-/// Converts the last node's error about its copy into an error about the file.
-fn no_intact_copy(error: &Error) -> Error {
-    let place = match &error.path {
-        Some(path) => format!("{path}: "),
-        None => String::new(),
-    };
-    let mut lost = Error::from(Reason::ChunkLost);
-    lost.message = format!("{} ({place}{})", lost.message, error.message);
-    lost
 }
