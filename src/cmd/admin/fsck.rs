@@ -51,8 +51,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         .at(&path)
         .hint(
             "start any nodes that are down; what another node still has is repaired from it (`dfs \
-             scrub --now` starts that for metadata); if a file's chunk stays missing while all nodes are up, put the file \
-             again from a backup, restore an older version, or remove it",
+             scrub --now` starts that for metadata); if a file's chunk stays missing while all \
+             nodes are up, run `dfs repair --from REPO` with a backup, put the file again, restore an \
+             older version, or remove it",
         )
         .into())
 }

@@ -20,7 +20,7 @@ pub struct FromFlags {
     #[command(flatten)]
     key: KeyFlag,
     /// Read and verify what --from would put back, but change nothing
-    #[arg(long, requires = "from")]
+    #[arg(short = 'n', long, requires = "from")]
     dry_run: bool,
     /// Number of chunks to put back in parallel
     #[arg(short, long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
