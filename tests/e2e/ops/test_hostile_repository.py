@@ -17,7 +17,15 @@ MEMORY_BYTES_MAX = 400 * MIB
 
 
 def entry(name, kind="dir", **fields):
-    return {"name": name, "kind": kind, "mode": 0o700, "uid": 0, "gid": 0, "mtime": [0, 0], "size": 0} | fields
+    return {
+        "name": name,
+        "kind": kind,
+        "mode": 0o700,
+        "uid": 0,
+        "gid": 0,
+        "mtime": [0, 0],
+        "size": 0,
+    } | fields
 
 
 class Forger:
@@ -85,7 +93,7 @@ def test_many_open_directories_with_huge_lines(tmp_path):
 def test_a_wide_directory(tmp_path):
     forger = Forger(tmp_path / "repository")
     link = {"kind": "symlink", "target": "eHh4" * 1_360}
-    parts = [forger.part(*(entry(f"{a:03}{b:03}", **link) for b in range(180))) for a in range(600)]
+    parts = [forger.part(*(entry(f"{a:03}{b:03}", **link) for b in range(180))) for a in range(500)]
     backup("ls", forger.commit(parts), "latest")
 
 

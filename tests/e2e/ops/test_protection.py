@@ -113,10 +113,11 @@ def test_at_reads_the_newest_snapshot_of_any_ancestor_and_names_it(subject):
         assert snapshot["snapshot_path"] in result.stderr.decode()
         assert (b"warning" in result.stderr) == (snapshot is taken[2])
         target = subject.work / snapshot["name"]
+        got = cluster.dfs("--json", "get", "-r", *at, f"{top}/dir", f"{target}/")
         for document in [
             cluster.json("ls", *at, f"{top}/dir"),
             cluster.json("ls", *at, file),
-            cluster.json("get", "-r", *at, f"{top}/dir", f"{target}/"),
+            *map(json.loads, got.stdout.splitlines()),
         ]:
             assert (document["snapshot"], document["as_of"]) == (snapshot["snapshot_path"], at[1])
         assert read_tree(target) == {"dir/file": snapshot["name"].encode()}

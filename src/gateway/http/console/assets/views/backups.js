@@ -6,7 +6,7 @@ import { filesLink } from "../lib/route.js";
 import { html, useLoad, useState } from "../lib/ui.js";
 import { Badge, Button, Card, Failure, Loaded, Name, Prose, Table } from "../parts/widgets.js";
 
-const HEADINGS = ["Directory", "State", "Last success", "Details"];
+const HEADINGS = ["Directory", "State", "Last success"];
 const PAGE_ROWS = 50;
 /** A listing asks every shard. */
 const INTERVAL_MS = 30_000;
@@ -44,10 +44,12 @@ function details(it) {
 function row(it) {
   const [tone, label] = state(it);
   return html`<tr>
-    <td class="wide"><a href=${filesLink(it.path)}><${Name} of=${it.path} /></a></td>
+    <td class="wide">
+      <a href=${filesLink(it.path)}><${Name} of=${it.path} /></a>
+      <small><${Prose} of=${details(it)} /></small>
+    </td>
     <td><${Badge} tone=${tone}>${label}<//></td>
     <td>${it.last ? `${date(it.last)} (${duration(it.age_ms)} ago)` : "Never"}</td>
-    <td class="wide"><${Prose} of=${details(it)} /></td>
   </tr>`;
 }
 
