@@ -77,6 +77,12 @@ def test_ls_rm_and_prune(repo):
     assert list(repo.glob("*/*")) == []
 
 
+def test_a_repeated_rm_removes_what_an_interrupted_one_has_left(repo):
+    [listed] = backup("ls", repo)["backups"]
+    assert backup("rm", repo, "0" * 32, listed["id"], status=3)["removed"] == [listed["id"]]
+    assert backup("ls", repo)["backups"] == []
+
+
 def test_the_lock_of_another_machine_stays_until_it_is_unlocked(repo):
     (repo / "locks").mkdir(exist_ok=True)
     (repo / "locks/shared_elsewhere_0_0_0_0_2a_0_0_1").touch()
