@@ -1,6 +1,7 @@
 //! Administrative requests and their responses. Append variants, never reorder: the position is the
 //! wire format.
 
+pub(crate) mod chunks;
 pub(crate) mod control;
 pub(crate) mod doctor;
 pub(crate) mod events;

@@ -5,6 +5,7 @@ pub(crate) mod frame;
 pub(crate) mod kind;
 
 use crate::accounts::{AccountRequest, AccountResponse};
+use crate::admin::chunks::{ChunkQuery, ChunkResponse};
 use crate::admin::space::{SpaceRequest, SpaceResponse};
 use crate::admin::status::ClusterStatus;
 use crate::admin::{AdminRequest, AdminResponse};
@@ -17,7 +18,6 @@ use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::delegation::{DelegationRequest, DelegationResponse};
 use crate::read::access::{ACTIONS_MAX, AccessFor, AccessReport};
 use crate::read::bucket::BucketInfo;
-use crate::read::chunks::{ChunkQuery, ChunkResponse};
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,

@@ -28,7 +28,7 @@
 //! | `read::in_snapshot` | which snapshot a response comes from |
 //! | `read::access` | who may do what with a path, and what is public |
 //! | `read::routes` | the queries for some of the routes |
-//! | `read::chunks` | whether chunks are stored, offline or lost |
+//! | `admin::chunks` | whether chunks are stored, offline or lost |
 //! | `read::lifecycle` | the rules of a bucket, and the time by which they run |
 //! | `read::scan` | the keys of a bucket in S3's order |
 //! | `read::find`, `read::filter`, [`glob`] | searches, their conditions, and name patterns |
@@ -62,6 +62,10 @@ pub mod watch;
 pub use accounts::{
     AccessKey, AccessKeys, AccountRequest, AccountResponse, CallerInfo, ExportedKey, GroupMembers,
     ImportedKey, KeyInfo, KeyScope, NewKey, RateLimits, UserChange,
+};
+pub use admin::chunks::{
+    CHUNK_STATES_MAX, ChunkQuery, ChunkResponse, ChunkState, ChunkStates, LossPage, LossQuery,
+    NodeDamage, UnreadableChunk,
 };
 pub use admin::control::{
     ControlRequest, ControlResponse, DrainProgress, Impact, Moves, NodeChange, NodeSelection,
@@ -141,10 +145,6 @@ pub use read::access::{
     AccessFor, AccessReport, Decision, PublicAction, PublicActions, TagsWithheld,
 };
 pub use read::bucket::BucketInfo;
-pub use read::chunks::{
-    CHUNK_STATES_MAX, ChunkQuery, ChunkResponse, ChunkState, ChunkStates, LossPage, LossQuery,
-    NodeDamage, UnreadableChunk,
-};
 pub use read::dir::{DirInfo, SubtreeTag};
 pub use read::filter::{Filter, Matcher, SizeTest};
 pub use read::find::{FindItem, FindPage, FindPosition, FindRequest};

@@ -13,6 +13,7 @@
 pub(crate) mod bulk;
 pub(crate) mod range;
 
+use crate::admin::chunks::{ChunkResponse, LossQuery, NodeDamage};
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
 use crate::admin::space::{SpaceAnswer, SpaceQuery};
@@ -26,7 +27,6 @@ use crate::cluster::heartbeat::{
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::join_secret;
 use crate::cluster::view::ClusterView;
-use crate::read::chunks::{ChunkResponse, LossQuery, NodeDamage};
 use crate::read::info::{FsckPart, FsckReport};
 use bytes::Bytes;
 use dfs_core::codec;

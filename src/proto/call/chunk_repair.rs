@@ -1,9 +1,9 @@
 //! The calls of backfill and garbage collection.
 
+use crate::admin::chunks::{ChunkResponse, LossQuery, NodeDamage};
 use crate::admin::status::LostFile;
 use crate::call::table::{PeerCall, calls};
 use crate::peer::{PeerRequest, PeerResponse};
-use crate::read::chunks::{ChunkResponse, LossQuery, NodeDamage};
 use dfs_core::types::{ChunkId, FragmentId, GroupId};
 
 calls! {

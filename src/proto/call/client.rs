@@ -1,5 +1,6 @@
 //! The typed calls on which the client library is built.
 
+use crate::admin::chunks::{ChunkQuery, ChunkResponse, ChunkStates, LossPage, LossQuery};
 use crate::admin::quota::{QuotaInfo, QuotaPage};
 use crate::admin::space::{Detail, SpaceReport, SpaceRequest, SpaceResponse, UploadPage};
 use crate::admin::status;
@@ -14,7 +15,6 @@ use crate::client::{ClientRequest, ClientResponse};
 use crate::delegation::{DelegationRequest, DelegationResponse};
 use crate::read::access::{AccessFor, AccessReport};
 use crate::read::bucket::BucketInfo;
-use crate::read::chunks::{ChunkQuery, ChunkResponse, ChunkStates, LossPage, LossQuery};
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, NodeAddress,

@@ -10,6 +10,7 @@
 
 use super::ClientRequest;
 use crate::accounts::AccountRequest;
+use crate::admin::chunks::ChunkQuery;
 use crate::admin::control::ControlRequest;
 use crate::admin::space::SpaceRequest;
 use crate::admin::{AdminRequest, TokenRole};
@@ -19,7 +20,6 @@ use crate::change::multipart::MultipartQuery;
 use crate::change::op::Op;
 use crate::client::kind::CallKind;
 use crate::delegation::DelegationRequest;
-use crate::read::chunks::ChunkQuery;
 use crate::read::lock_query::LockQuery;
 use crate::recovery::RecoveryRequest;
 use dfs_core::config::cluster::Setting;

@@ -2,7 +2,6 @@
 
 pub(crate) mod access;
 pub(crate) mod bucket;
-pub(crate) mod chunks;
 pub(crate) mod dir;
 pub(crate) mod filter;
 pub(crate) mod find;
