@@ -5,7 +5,7 @@ use crate::convert::to_json;
 use bytes::Bytes;
 use dfs_client::types::{DfsPath, Kind, Name, ReadLevel, SnapshotOrigin};
 use dfs_client::{AccountNames, ApplyOptions, BatchError, Client, Code, Error, GetOptions, OpIds};
-use dfs_client::{Overwrite, Progress, PutOptions, Result, SyncProgress};
+use dfs_client::{Overwrite, Progress, PutOptions, Result};
 use dfs_json::batch::Operation;
 use dfs_json::{EntryJson, SnapshotJson, VersionsJson, learn_names};
 use futures::FutureExt;
@@ -161,7 +161,7 @@ impl Executor {
                 files.get_tree(path, &local, &options, &failure).await?
             }
         };
-        failure.ensure_none(path, report.failed)
+        failure.ensure_none(path, report.failures())
     }
 
     async fn snapshot(&self, dir: &DfsPath, call: Snapshot) -> Result<String> {
@@ -188,7 +188,7 @@ impl Executor {
                 let failure = FirstFailure::default();
                 let options = ApplyOptions::default();
                 let report = snapshots.rollback(dir, &name, &options, &failure).await?;
-                failure.ensure_none(dir, report.changes.failed + report.changes.conflicts)?;
+                failure.ensure_none(dir, report.changes.failures())?;
                 Ok(to_json(&report.saved_as))
             }
         }
@@ -212,5 +212,3 @@ impl Progress for FirstFailure {
         self.0.get_or_init(|| error.clone());
     }
 }
-
-impl SyncProgress for FirstFailure {}

@@ -94,8 +94,8 @@
 //!
 //! # Memory
 //! All transfers of a client share its [`MemoryPool`]. Each also holds one page of
-//! extents per file, regardless of file size. A tree download holds one listing page per open
-//! directory level, regardless of directory size, and its [`TreeWalk`] at most 128 more.
+//! extents per file, regardless of file size. The copy of a tree holds one listing page per open
+//! directory level, regardless of directory size, and about 16,000 entries that it reads ahead.
 //! [`Objects::put`], [`Input::Body`] and [`Object::read`] hold up to 256 KiB for each
 //! call outside the pool. A get and a put from a pipe are bounded only by their own windows.
 //!
@@ -112,8 +112,7 @@
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
 //! | `delegation/` | the cache of a mount under leases on subtrees, and its write-behind queue |
 //! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
-//! | `snapshot/diff/` | compares two remote trees: [`Snapshots::diff`], [`Snapshots::clone_to`], [`Snapshots::rollback`] |
-//! | `sync/` | [`Files::sync`]: compares two trees, and copies only what differs |
+//! | `tree/` | the one copier of trees: [`Files::put_tree`], [`Files::sync`], [`Snapshots::rollback`] and others |
 //! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
 //! | `fs/`, `admin` | namespace reads and changes; cluster status and administration |
 //! | `version/`, `local/` | an open, pinned file version; safe writes below a local directory |
@@ -143,20 +142,19 @@ mod lock;
 mod mirror;
 mod object;
 mod rpc;
-mod settings;
 mod snapshot;
 mod state;
-mod sync;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod tree;
 mod upload;
 mod version;
 
 pub use admin::rewrite::{RewriteOptions, RewriteReport};
-pub use api::error::{lacks_permission, needs_walk};
+pub use api::error::{as_conflict, ends_tree, lacks_permission, needs_walk};
 pub use api::options::cancellation::Cancellation;
 pub use api::options::configured::load_identity;
 pub use api::options::in_flight::{InFlightChanges, PendingChange};
@@ -188,19 +186,18 @@ pub use object::{KeyPage, MultipartRef};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use rpc::mutate::op_status_hint;
 pub use snapshot::by_time::{PastPath, PathHistory};
-pub use snapshot::diff::{ApplyOptions, RollbackReport};
-pub use snapshot::diff::{ChangeKind, SnapshotChange, SnapshotDiff};
 pub use snapshot::manage::SnapshotReport;
 pub use snapshot::temporary::{SnapshotHold, TemporarySnapshot};
-pub use sync::{Direction, SyncChange, SyncOptions, SyncProgress, SyncReport};
 pub use transfer::exclude::Excludes;
 pub use transfer::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
 pub use transfer::progress::{NoProgress, Progress};
-pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
+pub use transfer::report::{GetReport, NotKept, PutReport, TreeChange, TreeReport};
 pub use transfer::restore::{OldVersions, PartStore, RestoreHistory, RestoreOptions, RestoreTree};
 pub use transfer::restore::{RestoreContent, RestoreEntry, RestoreFile, RestorePart};
 pub use transfer::settings::{DirSettings, InheritedSettings, SettingKind};
 pub use transfer::version_attrs::{PublicAcl, S3Attrs, VersionAttrs};
+pub use tree::verbs::{ApplyOptions, Direction, RollbackReport, SyncOptions};
+pub use tree::verbs::{ChangeKind, SnapshotChange, SnapshotDiff};
 pub use upload::options::{Overwrite, PutOptions};
 #[doc(hidden)]
 pub use upload::rename::{CopyRename, MovedFile};

@@ -203,6 +203,7 @@ fn namespace_requests() -> Vec<ClientRequest> {
         proofs: vec![signed(chunk(1))],
         ack: Ack::Quorum,
     };
+    let paths = vec![path("/"), path("/a/b")];
     vec![
         ClientRequest::Hello { feature_level },
         ClientRequest::MutateMany(vec![mutate.encode()]),
@@ -211,9 +212,7 @@ fn namespace_requests() -> Vec<ClientRequest> {
             path: path("/d"),
             known: None,
         },
-        ClientRequest::StatMany {
-            paths: vec![path("/"), path("/a/b")],
-        },
+        ClientRequest::StatMany { paths },
         ClientRequest::List {
             path: path("/"),
             after: Some(name("b")),

@@ -205,7 +205,7 @@ impl Run<'_> {
                 .note(&format!("{}: {what}", url.escape_debug()));
         };
         let mut report = self.report.lock();
-        report.sync.sent_bytes += object.size;
+        report.sync.transferred_bytes += object.size;
         if !is_verified {
             report.unverified += 1;
             note("only its length was verified");

@@ -6,7 +6,7 @@ use crate::listing::Listing;
 use crate::run::Run;
 use crate::xml::Listed;
 use dfs_client::types::{DfsPath, DirOrigin, Precondition, ReadLevel};
-use dfs_client::{Code, EntryInfo, Result, ScanEntry, ScanItem, ScanOptions, SyncChange};
+use dfs_client::{Code, EntryInfo, Result, ScanEntry, ScanItem, ScanOptions, TreeChange};
 use dfs_gateway_s3::imported::path_of;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::cmp::Reverse;
@@ -115,12 +115,12 @@ impl Run<'_> {
                 self.ensure_before_start(&path, file.attrs.ctime)?;
                 let unchanged = Precondition::Matches(file.etag());
                 let delete = objects.delete(self.target, &path, unchanged, None);
-                self.change(SyncChange::Delete, &key, delete).await
+                self.change(TreeChange::Delete, &key, delete).await
             }
             ScanEntry::Marker(attrs) => {
                 self.ensure_before_start(&path, attrs.created)?;
                 let delete = objects.delete_dir_marker(self.target, &path);
-                self.change(SyncChange::Delete, &key, delete).await
+                self.change(TreeChange::Delete, &key, delete).await
             }
             ScanEntry::CommonPrefix | ScanEntry::Version { .. } => Ok(()),
         }

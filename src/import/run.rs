@@ -2,8 +2,8 @@
 
 use crate::source::Source;
 use dfs_client::types::{DfsPath, Timestamp, WallTime};
-use dfs_client::{Client, Code, Error, MemoryShare, NotKept, Pacer, Reason, Result};
-use dfs_client::{SyncChange, SyncOptions, SyncProgress, SyncReport};
+use dfs_client::{Client, Code, Error, MemoryShare, Pacer, Reason, Result, as_conflict, ends_tree};
+use dfs_client::{Progress, SyncOptions, TreeChange, TreeReport};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ const OBJECTS_PER_JOB: usize = 4;
 #[derive(Clone, Debug, Default)]
 pub struct ImportReport {
     /// What every sync counts. Its directories are the keys that end in `/`.
-    pub sync: SyncReport,
+    pub sync: TreeReport,
     /// Copied objects of which only the length could be verified. 0 in a dry run.
     pub unverified: u64,
     /// Keys that a tree cannot hold. They also count as failed.
@@ -29,7 +29,7 @@ pub(crate) struct Run<'a> {
     pub(crate) source: Arc<Source>,
     pub(crate) target: &'a DfsPath,
     pub(crate) options: &'a SyncOptions,
-    pub(crate) progress: &'a dyn SyncProgress,
+    pub(crate) progress: &'a dyn Progress,
     /// When it started, by the cluster's clock. `None`: a dry run has found no target.
     pub(crate) started: Option<WallTime>,
     /// Limits the rate of reads from the source.
@@ -47,7 +47,7 @@ impl Run<'_> {
     /// Announces a change, makes it unless this is a dry run, and counts it.
     pub(crate) async fn change<T>(
         &self,
-        change: SyncChange,
+        change: TreeChange,
         key: &str,
         make: impl Future<Output = Result<T>>,
     ) -> Result<()> {
@@ -55,16 +55,17 @@ impl Run<'_> {
         if !self.options.dry_run {
             make.await?;
         }
-        self.report.lock().sync.count(change, NotKept::default());
+        self.report.lock().sync.count_change(change);
         Ok(())
     }
 
     /// Reports and counts the failure of one key. Returns an error that all others would get too.
     pub(crate) fn fail(&self, error: Error) -> Result<()> {
-        if matches!(error.code, Code::Unavailable | Code::NoSpace) || error.code.is_retryable() {
+        if ends_tree(&error) || error.code == Code::NoSpace {
             return Err(error);
         }
-        let error = self.report.lock().sync.count_failure(error);
+        let error = as_conflict(error);
+        self.report.lock().sync.count_failure(&error);
         self.progress.failed(&error);
         Ok(())
     }

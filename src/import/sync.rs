@@ -8,7 +8,7 @@ use crate::source::Source;
 use crate::xml::Listed;
 use dfs_client::types::{DfsPath, DirOrigin, FileInfo, Precondition, ReadLevel, WallTime};
 use dfs_client::{AttrChanges, Client, Code, EntryInfo, Error, ListOptions, Op, OpIds, Pacer};
-use dfs_client::{Reason, Result, SyncChange, SyncOptions, SyncProgress, XattrChange};
+use dfs_client::{Progress, Reason, Result, SyncOptions, TreeChange, XattrChange};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -46,7 +46,7 @@ pub fn import_objects<'a>(
     source: Source,
     target: &'a DfsPath,
     options: &'a SyncOptions,
-    progress: &'a dyn SyncProgress,
+    progress: &'a dyn Progress,
 ) -> BoxFuture<'a, Result<ImportReport>> {
     Box::pin(async move {
         if options.checksum {
@@ -217,7 +217,7 @@ impl Run<'_> {
             _ => Precondition::Absent,
         };
         let copy = self.copy(&object, &path, precondition);
-        self.change(SyncChange::Copy, &object.key, copy).await
+        self.change(TreeChange::Copy, &object.key, copy).await
     }
 
     async fn sync_metadata(&self, object: &Listed, path: &DfsPath, file: &FileInfo) -> Result<()> {
@@ -239,7 +239,7 @@ impl Run<'_> {
             },
             posix: None,
         });
-        self.change(SyncChange::Update, &object.key, update).await
+        self.change(TreeChange::Update, &object.key, update).await
     }
 
     async fn sync_marker(
@@ -260,7 +260,7 @@ impl Run<'_> {
                 };
                 self.ensure_before_start(path, dir.attrs.created)?;
                 let update = put(Precondition::Exists, xattrs);
-                return self.change(SyncChange::Update, &object.key, update).await;
+                return self.change(TreeChange::Update, &object.key, update).await;
             }
             // Such a directory is a key while it is empty.
             Some(EntryInfo::Dir(dir)) if dir.origin() == Some(DirOrigin::Plain) => {
@@ -269,7 +269,7 @@ impl Run<'_> {
             _ => Precondition::Absent,
         };
         let create = async { put(precondition, self.metadata(object).await?).await };
-        self.change(SyncChange::Mkdir, &object.key, create).await
+        self.change(TreeChange::Mkdir, &object.key, create).await
     }
 }
 

@@ -64,6 +64,8 @@ pub struct MirrorJson<'a> {
     #[serde(flatten)]
     changes: SyncJson<'a>,
     snapshot: Option<&'a Name>,
+    /// The target's snapshot after a run in which entries have failed.
+    partial_snapshot: Option<&'a Name>,
     base: Option<&'a Name>,
     reused_bytes: u64,
     saved_as: Option<&'a Name>,
@@ -74,8 +76,9 @@ impl MirrorJson<'_> {
         MirrorJson {
             changes: SyncJson(&report.changes),
             snapshot: report.snapshot.as_ref(),
+            partial_snapshot: report.partial_snapshot.as_ref(),
             base: report.base.as_ref(),
-            reused_bytes: report.reused_bytes,
+            reused_bytes: report.changes.reused_bytes,
             saved_as: report.saved_as.as_ref(),
         }
     }

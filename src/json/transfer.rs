@@ -1,7 +1,7 @@
 //! Pure: the JSON forms of downloads, tree transfers and syncs.
 
 use crate::view::json_view;
-use dfs_client::{GetReport, NotKept, SyncChange, SyncReport, TreeReport};
+use dfs_client::{GetReport, NotKept, TreeChange, TreeReport};
 use dfs_core::types::{DfsPath, FileVersion, Kind, Special};
 use serde::Serialize;
 use std::borrow::Cow;
@@ -18,7 +18,7 @@ json_view! {
         "bytes": it.bytes,
         "transferred_bytes": it.transferred_bytes,
         "reused_bytes": it.reused_bytes,
-        "failed": it.failed,
+        "failed": it.failures(),
         "not_kept": NotKeptJson(&it.not_kept),
     }
 }
@@ -102,12 +102,13 @@ pub struct SyncChangeJson<'a> {
 }
 
 impl SyncChangeJson<'_> {
-    pub fn new(change: SyncChange, path: &str) -> SyncChangeJson<'_> {
+    pub fn new(change: TreeChange, path: &str) -> SyncChangeJson<'_> {
         let change = match change {
-            SyncChange::Copy => "copy",
-            SyncChange::Mkdir => "mkdir",
-            SyncChange::Update => "update",
-            SyncChange::Delete => "delete",
+            TreeChange::Copy => "copy",
+            TreeChange::Mkdir => "mkdir",
+            TreeChange::Update => "update",
+            TreeChange::Rename => "rename",
+            TreeChange::Delete => "delete",
         };
         SyncChangeJson { change, path }
     }
@@ -115,13 +116,14 @@ impl SyncChangeJson<'_> {
 
 json_view! {
     /// The summary of a sync.
-    pub struct SyncJson(it: SyncReport) {
+    pub struct SyncJson(it: TreeReport) {
         "copied": it.copied,
         "unchanged": it.unchanged,
         "deleted": it.deleted,
         "conflicts": it.conflicts,
-        "sent_bytes": it.sent_bytes,
+        "sent_bytes": it.transferred_bytes,
         "updated": it.updated,
+        "renamed": it.renamed,
         "created_dirs": it.created_dirs,
         "failed": it.failed,
         "not_kept": NotKeptJson(&it.not_kept),

@@ -145,9 +145,9 @@ async fn measure_small_tree(
         .await?;
     let fetched = env.clock.now();
     for (what, report) in [("put", &put), ("get", &get)] {
-        if report.failed > 0 || report.files != files {
+        if report.failures() > 0 || report.files != files {
             let done = report.files;
-            let failed = report.failed;
+            let failed = report.failures();
             let message = format!("{what} of the small tree: {done} of {files}, {failed} failed");
             return Err(Error::failed(message));
         }

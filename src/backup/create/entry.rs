@@ -51,6 +51,7 @@ pub(super) fn file_entry(
 ) -> BackupEntry {
     let mut entry = with_attrs(BackupEntry::new(name, file.kind()), &file.attrs, xattrs);
     let s3 = S3Attrs::of(file, live_path);
+    entry.link = (file.links() > 1).then_some(file.attrs.id.0);
     entry.committed = s3.committed;
     entry.imported_from =
         (s3.imported_from).map(|it| Box::new((it.modified, Hex(it.etag_hash.to_be_bytes()))));
@@ -106,7 +107,7 @@ fn file_validator(file: &FileInfo, is_versioned: bool) -> Option<String> {
     let old_versions: OldVersionCount = file.attrs.extensions.get().unwrap_or_default();
     let old_versions = is_versioned.then_some(old_versions);
     let state = (file.visible_etag()?, file.attr_changes, file.attrs.ctime);
-    Some(digest(&(state, old_versions)))
+    Some(digest(&(state, old_versions, file.links())))
 }
 
 /// The mode is included because the erasure of a guard narrows it without counting that.

@@ -75,6 +75,9 @@ pub struct BackupEntry {
     /// The blobs that list a directory's entries, or a file's extents.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<BlobRef>,
+    /// Equal for the names of one file; `None` unless it has hard links.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link: Option<u64>,
     /// The target of a symbolic link.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<Base64>,
@@ -132,6 +135,7 @@ impl BackupEntry {
             hash: None,
             extents: Vec::new(),
             parts: Vec::new(),
+            link: None,
             target: None,
             device: None,
             xattrs: BTreeMap::new(),

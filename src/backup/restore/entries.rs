@@ -114,6 +114,7 @@ impl EntryReader {
             atime: entry.atime,
             xattrs,
             acls,
+            link: entry.link,
             s3,
             history,
         })

@@ -7,11 +7,11 @@ mod tests;
 mod walk;
 
 use crate::repository::{Backup, Repository};
+use dfs_client::names;
 use dfs_client::{
     Accounts, Client, OpIds, Progress, RestoreContent, RestoreEntry, RestoreOptions, RestoreTree,
     TreeReport,
 };
-use dfs_client::{SyncProgress, SyncReport, names};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, DfsPath, Kind, Name, ReadLevel};
 use dfs_env::Env;
@@ -108,7 +108,15 @@ impl RestoreSource {
         let target = target.to_owned();
         Box::pin(async move {
             let file_name = self.file_name;
-            let prepare = move || make_parent(local_target(target, file_name, into_dir));
+            let dry_run = self.options.dry_run;
+            let prepare = move || {
+                let target = local_target(target, file_name, into_dir);
+                if dry_run {
+                    Ok(target)
+                } else {
+                    make_parent(target)
+                }
+            };
             let target = self.env.run_blocking(prepare).await?;
             progress.expect(0, self.bytes);
             self.tree
@@ -130,6 +138,7 @@ impl RestoreSource {
             if let Some(parent) = target.parent()
                 && !parent.is_root()
                 && !exists
+                && !self.options.dry_run
             {
                 client
                     .fs()
@@ -142,38 +151,6 @@ impl RestoreSource {
                 .restore_tree(self.tree, &target, self.options, progress)
                 .await
         })
-    }
-
-    /// Reports what [`write_local`](Self::write_local) would do.
-    pub async fn dry_run_local(
-        self,
-        target: &Path,
-        into_dir: bool,
-        progress: &dyn SyncProgress,
-    ) -> Result<SyncReport> {
-        let target = target.to_owned();
-        let file_name = self.file_name;
-        let find = move || local_target(target, file_name, into_dir);
-        let target = self.env.run_blocking(find).await;
-        progress.expect(0, self.bytes);
-        self.tree
-            .dry_run_local(&self.env, &target, self.options, progress)
-            .await
-    }
-
-    /// Reports what [`write_to_cluster`](Self::write_to_cluster) would do.
-    pub async fn dry_run_in_cluster(
-        self,
-        client: &Client,
-        target: DfsPath,
-        into_dir: bool,
-        progress: &dyn SyncProgress,
-    ) -> Result<SyncReport> {
-        let (target, _) = remote_target(client, target, self.file_name, into_dir).await?;
-        progress.expect(0, self.bytes);
-        self.tree
-            .dry_run_in_cluster(client, &target, self.options, progress)
-            .await
     }
 
     /// Writes the content of a regular file to `to`.

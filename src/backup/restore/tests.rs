@@ -62,6 +62,7 @@ impl Sandbox {
             window_bytes: 1 << 20,
             bytes_per_second: None,
             jobs: 2,
+            dry_run: false,
         };
         let source = RestoreSource::open(&self.repository, &backup, DfsPath::root(), options).await;
         let target = self.dir.path().join("target");
@@ -112,12 +113,15 @@ async fn hostile_names_and_links_write_nothing_outside_the_target() {
     let report = sandbox
         .restore(sandbox.store_dir("root", &lines).await)
         .await;
-    assert_eq!((report.files, report.symlinks, report.failed), (1, 1, 9));
+    assert_eq!(
+        (report.files, report.symlinks, report.failures()),
+        (1, 1, 9)
+    );
     // The next backup finds the link in place.
     let report = sandbox
         .restore(sandbox.store_dir("root", &[dir_named_like_link]).await)
         .await;
-    assert_eq!((report.files, report.failed), (0, 1));
+    assert_eq!((report.files, report.failures()), (0, 1));
     assert_eq!(
         ["", "target", "outside"].map(|dir| sandbox.count_entries(dir)),
         [3, 2, 0]
@@ -135,7 +139,7 @@ async fn listings_that_double_at_each_level_end_at_the_limits() {
     }
     let report = sandbox.restore(dir).await;
     // The root, the entries that the manifest allows, and the error that ends the walk.
-    assert_eq!(report.dirs + report.failed, 1_002);
+    assert_eq!(report.dirs + report.failures(), 1_002);
     assert_eq!(
         sandbox.count_entries(&format!("target{}", "/a".repeat(DEPTH_MAX))),
         0

@@ -1,7 +1,7 @@
 //! Pure: classifies errors for retries, and converts them into the errors that callers see.
 
 use dfs_core::error::{AccessReason, Code, Error, Reason, Result, VersioningReason};
-use dfs_core::types::{DfsPath, GroupId, NodeId};
+use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
 
 /// Returns true for failures that a retry may resolve, and that other files would meet too.
 pub(crate) fn is_transient(error: &Error) -> bool {
@@ -11,6 +11,46 @@ pub(crate) fn is_transient(error: &Error) -> bool {
 /// Like [`is_transient`], and also true for an offline chunk. A handle keeps its changes then.
 pub(crate) fn is_transient_or_offline(error: &Error) -> bool {
     error.code == Code::Unavailable || error.code.is_retryable()
+}
+
+/// Returns whether the failure of one entry ends the copy of a tree, because each further entry would
+/// fail too, or wait for the same timeout.
+pub fn ends_tree(error: &Error) -> bool {
+    is_transient(error)
+        || error.is(Reason::NoSuchSnapshot)
+        || error.code == Code::NoSpace && !error.exceeds_quota()
+}
+
+/// Like [`ends_tree`]. Stale reads rescue what is left, so they go on after a lost shard.
+pub(crate) fn ends_tree_at(error: &Error, level: ReadLevel) -> bool {
+    ends_tree(error) && (level != ReadLevel::Stale || error.group_without_quorum().is_none())
+}
+
+/// Returns whether a conditional change has failed because of another writer.
+pub(crate) fn is_concurrent_change(error: &Error) -> bool {
+    matches!(error.code, Code::Exists | Code::NotEmpty)
+        || error.current_etag().is_some()
+        || error.is(Reason::ExpectedFileGone)
+        || error.is(Reason::DirReplaced)
+        || error.is(Reason::IsDir)
+}
+
+/// Returns the conflict of an entry that another writer has changed.
+pub(crate) fn left_alone() -> Error {
+    Error::new(
+        Code::Conflict,
+        "it changed while the command ran, and was left alone",
+    )
+    .hint("running the command again would discard that change")
+}
+
+/// Words a condition that has failed as a conflict, without the hints that suit `put` and `get`.
+#[doc(hidden)]
+pub fn as_conflict(error: Error) -> Error {
+    if is_concurrent_change(&error) {
+        return left_alone().at(error.path.unwrap_or_default());
+    }
+    error
 }
 
 /// Converts the last error of a failed request into the user-facing error. `busy` and `redirect`

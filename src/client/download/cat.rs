@@ -100,6 +100,6 @@ async fn copy(
     }
 }
 
-pub(super) fn output_error(source: std::io::Error) -> Error {
+pub(crate) fn output_error(source: std::io::Error) -> Error {
     Error::failed(format!("cannot write the output ({source})"))
 }

@@ -36,7 +36,7 @@ impl<'a> Fs<'a> {
     }
 
     /// Like [`Fs::follow_links`] for a path relative to `dir`, which must contain no links.
-    pub(super) async fn follow_from(
+    pub(crate) async fn follow_from(
         self,
         dir: DfsPath,
         relative: &str,

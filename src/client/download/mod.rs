@@ -4,7 +4,6 @@
 //! ```text
 //! get_file ── open the version ── fetch extents ── part file, renamed when complete
 //! cat      ── open the version ── ordered stream ── writer; gateways and handles read likewise
-//! get_tree ── list page by page, create directories ── open files in batches ── as get_file
 //! ```
 //! Every read cuts extents with `Piece::new` and fetches them with `Fetcher::fetch`, the only function
 //! that knows how a chunk is stored. Only the sink differs: the stream collects pieces in memory and
@@ -27,19 +26,18 @@
 //! wrong order. A node verifies a large chunk only when the client asks for that, after a mismatch.
 //!
 //! # Files
-//! - `get`, `cat`, `tree`: the entry points; `options`: their arguments
-//! - `batches`: the jobs of a tree; `links`: follows remote symbolic links
+//! - `get`, `cat`: the entry points; `options`: their arguments
+//! - `links`: follows remote symbolic links
 //! - `place`: one version to one local name; `content`: its extents to a part file
 //! - `stream`: a range in order, as far ahead as `read_ahead` decides
 //! - `reader`: one piece into memory, optionally through the `cache`; `prefetch`: small files into it
 //! - `piece`: what to read of each extent; `fetch`: one range of a chunk, into a `sink`
 //! - `request`: the requests for such a range
-//! - `export`: the extents of files, for a backup; `restore`: a backup to a local directory
+//! - `export`: the extents of files, for a backup
 //! - `file_hash`: verification of an entire file
 
-mod batches;
 pub(crate) mod cache;
-mod cat;
+pub(crate) mod cat;
 mod content;
 pub(crate) mod export;
 pub(crate) mod fetch;
@@ -53,11 +51,9 @@ pub(crate) mod prefetch;
 pub(crate) mod read_ahead;
 pub(crate) mod reader;
 mod request;
-mod restore;
 mod sink;
 mod stream;
 #[cfg(test)]
 mod tests;
-pub(crate) mod tree;
 
 pub use options::GetOptions;

@@ -24,6 +24,8 @@ pub struct GetOptions {
     pub follow_links: bool,
     /// The entries that `get_tree` leaves out. Default: none.
     pub excludes: Excludes,
+    /// Only announces and counts the changes of a tree. Default: false.
+    pub dry_run: bool,
     /// How fresh the metadata must be. Default: linearizable.
     pub level: ReadLevel,
     /// Maximum bytes in flight, within the client's memory pool; one chunk is always allowed.
@@ -69,6 +71,7 @@ impl Default for GetOptions {
             archive: false,
             follow_links: false,
             excludes: Excludes::default(),
+            dry_run: false,
             level: ReadLevel::Linearizable,
             window_bytes: WINDOW_BYTES_DEFAULT,
             bytes_per_second: None,

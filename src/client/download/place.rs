@@ -17,18 +17,18 @@ use std::sync::Arc;
 
 /// What all files of one download share.
 pub(crate) struct Download<'a> {
-    pub(super) client: &'a Client,
-    pub(super) options: &'a GetOptions,
-    pub(super) progress: &'a dyn Progress,
+    client: &'a Client,
+    pub(crate) options: &'a GetOptions,
+    progress: &'a dyn Progress,
     pacer: Pacer,
     /// The download's window. It must not wait for the `read` share, which stalled streams may fill.
     memory: MemoryShare,
     /// Keep the copies that an earlier run has placed.
-    keeps_copies: bool,
+    pub(crate) keeps_copies: bool,
 }
 
 /// How a version gets to its local name.
-pub(super) enum Plan {
+pub(crate) enum Plan {
     /// Everything came with the version.
     Local(LocalWrite),
     Paged(PagedWrite),
@@ -36,13 +36,13 @@ pub(super) enum Plan {
 
 /// The placement of a version that needs no further request. Its one step does blocking I/O, so
 /// that many can share a trip to the blocking pool.
-pub(super) struct LocalWrite {
+pub(crate) struct LocalWrite {
     placement: Placement,
     body: Body,
 }
 
 /// The placement of a version whose extents must be fetched.
-pub(super) struct PagedWrite {
+pub(crate) struct PagedWrite {
     placement: Placement,
     version: Box<OpenVersion>,
     bytes: Range<u64>,
@@ -62,6 +62,8 @@ struct Placement {
     attributes: Attributes,
     force: bool,
     keeps_copy: bool,
+    /// That copy may have further names.
+    may_have_links: bool,
     /// The tag of a temporary name.
     random: u64,
     report: GetReport,
@@ -84,14 +86,8 @@ impl<'a> Download<'a> {
         }
     }
 
-    /// Makes an existing file a success if it is a copy of the version.
-    pub(super) fn keeping_copies(mut self) -> Self {
-        self.keeps_copies = true;
-        self
-    }
-
     /// Selects the attributes that the options ask for.
-    pub(crate) fn attributes(&self, attrs: &Attrs, xattrs: Xattrs) -> Attributes {
+    fn attributes(&self, attrs: &Attrs, xattrs: Xattrs) -> Attributes {
         if !self.options.archive {
             Attributes::basic(attrs, self.client.rpc.with_hello(|hello| hello.user.0))
         } else if self.options.force {
@@ -105,7 +101,7 @@ impl<'a> Download<'a> {
     ///
     /// # Errors
     /// `usage` for a range beyond the end; `corrupt` if inline content does not match its hash.
-    pub(super) async fn plan(&self, version: OpenVersion, target: Entry) -> Result<(Plan, u64)> {
+    pub(crate) async fn plan(&self, version: OpenVersion, target: Entry) -> Result<(Plan, u64)> {
         let (body, bytes) = match &version.file.content {
             Content::Special(special) if self.options.range.is_none() => {
                 let is_wanted = self.options.archive || matches!(special, Special::Symlink(_));
@@ -135,6 +131,7 @@ impl<'a> Download<'a> {
             attributes: self.attributes(&version.file.attrs, version.xattrs.clone()),
             force: self.options.force,
             keeps_copy: self.keeps_copies,
+            may_have_links: self.options.archive && version.file.links() > 1,
             random: self.client.env().rng.u64(),
         };
         let plan = match body {
@@ -149,7 +146,7 @@ impl<'a> Download<'a> {
     }
 
     /// Runs the writes one after another. A result is `None` if a special file was left out.
-    pub(super) async fn write_local(
+    pub(crate) async fn write_local(
         &self,
         writes: Vec<LocalWrite>,
     ) -> Vec<Result<Option<GetReport>>> {
@@ -162,7 +159,7 @@ impl<'a> Download<'a> {
     }
 
     /// Downloads a version through a part file, and closes it.
-    pub(super) async fn write_paged(&self, write: PagedWrite) -> Result<GetReport> {
+    pub(crate) async fn write_paged(&self, write: PagedWrite) -> Result<GetReport> {
         let version = &write.version;
         let bytes = write.bytes;
         let written = self.fetch(version, bytes, write.placement).await;
@@ -235,7 +232,8 @@ impl Placement {
         let target = &self.target;
         let file = &self.file;
         if self.keeps_copy
-            && let Some(not_kept) = target.keep_copy(file, &self.attributes, self.force)?
+            && let Some(not_kept) =
+                target.keep_copy(file, &self.attributes, self.force, self.may_have_links)?
         {
             self.report.not_kept = not_kept;
             self.report.kept_bytes = self.report.size.saturating_sub(file.hole_bytes());

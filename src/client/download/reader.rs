@@ -122,7 +122,7 @@ impl Fetcher<'_> {
     }
 }
 
-pub(super) fn zeros(len: usize) -> Vec<Bytes> {
+pub(crate) fn zeros(len: usize) -> Vec<Bytes> {
     let part = |start: usize| Bytes::from_static(&ZEROS[..ZEROS.len().min(len - start)]);
     (0..len).step_by(ZEROS.len()).map(part).collect()
 }

@@ -312,7 +312,7 @@ async fn a_second_run_finishes_the_tree_and_keeps_what_is_there() {
     let tree = Tree::new().await;
     let lost = ChunkHash::of(&bytes(CHUNK, 0o500));
     let kept = tree.cluster.state().chunks().remove(&lost).unwrap();
-    assert_eq!(tree.get(false).await.unwrap().failed, 1);
+    assert_eq!(tree.get(false).await.unwrap().failures(), 1);
     tree.cluster.state().chunks().insert(lost, kept);
     // The same size and time do not make a file a copy.
     let edited = std::fs::File::options().write(true).open(tree.local("f"));
@@ -322,7 +322,7 @@ async fn a_second_run_finishes_the_tree_and_keeps_what_is_there() {
     edited.set_modified(mtime.unwrap()).unwrap();
 
     let second = tree.get(false).await.unwrap();
-    assert_eq!((second.files, second.failed), (3, 1));
+    assert_eq!((second.files, second.failures()), (3, 1));
     assert!(second.reused_bytes >= 4 * CHUNK, "{second:?}");
     assert!(std::fs::read(tree.local("f")).unwrap().starts_with(b"mine"));
     assert_eq!(tree.get(true).await.unwrap().transferred_bytes, 2 * CHUNK);
@@ -356,7 +356,7 @@ async fn read_only_directories_are_restored_after_an_unfinished_get() {
         assert_eq!(tree.modes(), [0o700, 0o777, 0o550, 0o500]);
     }
     tree.cluster.state().faults.chunk_streams_stall = false;
-    assert_eq!(tree.get(true).await.unwrap().failed, 0);
+    assert_eq!(tree.get(true).await.unwrap().failures(), 0);
     assert!(std::fs::read(tree.local("closed/f")).unwrap() == changed);
 }
 

@@ -4,7 +4,7 @@ use crate::api::options::OpIds;
 use crate::api::report::ChangeReport;
 use crate::client::Fs;
 use crate::rpc::change::ChangeRequest;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{Ceilings, DfsPath, Policy};
 use dfs_proto::{AdminStep, Op};
 
@@ -55,34 +55,6 @@ impl Fs<'_> {
         let mut change = policy_request(path, set, reset).under(ids, "");
         change.allows_lower_tolerance = true;
         self.send_policy(change).await
-    }
-
-    /// Replaces the `present` policy of a directory with `wanted`. If the cluster rejects that, keeps
-    /// the present redundancy, and then also the present compression. Returns whether all was set.
-    pub(crate) async fn copy_policy(
-        self,
-        path: &DfsPath,
-        wanted: Policy,
-        present: Policy,
-    ) -> Result<bool> {
-        let mut policy = wanted;
-        while policy != present {
-            let mut change = policy_request(path, policy, true);
-            change.allows_lower_tolerance = policy.redundancy == present.redundancy;
-            let Err(error) = self.send_policy(change).await else {
-                break;
-            };
-            let is_rejected = matches!(error.code, Code::Conflict | Code::Denied);
-            if is_rejected && policy.redundancy != present.redundancy {
-                policy.redundancy = present.redundancy;
-            } else if is_rejected && policy.compression != present.compression {
-                policy.compression = present.compression;
-            } else {
-                return Err(error);
-            }
-            tracing::info!(%error, "leaving out a field of a policy");
-        }
-        Ok(policy == wanted)
     }
 
     async fn send_policy(self, change: ChangeRequest) -> Result<ChangeReport> {

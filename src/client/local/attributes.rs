@@ -92,6 +92,11 @@ impl Attributes {
         }
     }
 
+    /// Returns whether a file with this `st_mode` has the permission bits.
+    pub(super) fn has_mode(&self, mode: u32) -> bool {
+        (mode ^ u32::from(self.mode)) & 0o777 == 0
+    }
+
     /// Sets the owner first, since that clears set-id bits and capabilities, and the mode after the
     /// extended attributes, which need write permission. Keeps the set-id bits in `inherited`.
     pub(super) fn apply(&self, inode: Inode<'_>, inherited: u16) -> io::Result<NotKept> {

@@ -37,13 +37,13 @@ pub(crate) struct Entry {
     pub(super) dir: Arc<Dir>,
     /// One component.
     pub(super) name: OsString,
-    /// The file that [`Entry::inspect`] has found here. It may be replaced without `force`, but not
+    /// The file that was seen here. It may be replaced without `force`, but not
     /// once it has changed.
     pub(super) expected: Option<Fingerprint>,
 }
 
 /// What tells one state of a local file from another.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fingerprint {
     /// Device and inode.
     identity: (u64, u64),
@@ -65,7 +65,7 @@ impl Fingerprint {
         }
     }
 
-    fn matches(self, stat: &Stat) -> bool {
+    pub(super) fn matches(self, stat: &Stat) -> bool {
         let now = Fingerprint::of(stat);
         let ctime = self.ctime.and(now.ctime);
         self == Fingerprint { ctime, ..now }
@@ -75,13 +75,14 @@ impl Fingerprint {
 /// The result of [`Entry::make_dir`].
 pub(crate) struct MadeDir {
     pub(crate) dir: Arc<Dir>,
+    pub(crate) is_new: bool,
     /// Whether the directory is writable and should get the stored attributes. Otherwise it is
     /// someone's own directory, and is left as it is.
     pub(crate) is_adopted: bool,
 }
 
 impl Dir {
-    fn new(file: File, path: PathBuf) -> Arc<Dir> {
+    pub(super) fn new(file: File, path: PathBuf) -> Arc<Dir> {
         Arc::new(Dir {
             file: Arc::new(file),
             path,
@@ -150,10 +151,6 @@ impl Entry {
         }
     }
 
-    pub(crate) fn name(&self) -> &OsStr {
-        &self.name
-    }
-
     /// Checks that the file is still as it was inspected.
     ///
     /// # Errors
@@ -168,7 +165,7 @@ impl Entry {
     pub(super) fn changed_error(&self) -> Error {
         Error::new(
             Code::Conflict,
-            "it changed during the sync, and was left alone",
+            "it changed while the command ran, and was left alone",
         )
         .at(self.path().display())
     }
@@ -255,7 +252,11 @@ impl Entry {
             let unlocked = dir.unlock(found);
             unlocked.map_err(|e| self.error("set the permissions", e))?;
         }
-        Ok(MadeDir { dir, is_adopted })
+        Ok(MadeDir {
+            dir,
+            is_new,
+            is_adopted,
+        })
     }
 
     /// Opens the directory that exists here, without changing it.
@@ -327,6 +328,19 @@ impl Entry {
             Errno::EXIST => exists(&target.path()),
             _ => target.error("rename to it", e),
         })
+    }
+
+    /// Makes this a further name of the file `first` in the same directory, through a temporary name.
+    /// Fails like [`rename_to`](Self::rename_to).
+    pub(crate) fn link_to(&self, first: &OsStr, tag: u64) -> Result<()> {
+        let dir = &self.dir.file;
+        let part = self.part(tag);
+        let change = ExitGuard::begin();
+        let linked = fs::linkat(dir, first, dir, &part.name, AtFlags::empty());
+        linked.map_err(|e| self.error("link it", e))?;
+        let temporary = part.clone();
+        let cleanup = change.undone_by(move || drop(temporary.remove()));
+        part.rename_to(self, false).map(|()| cleanup.cancel())
     }
 
     /// Completes a move, given the result of hard-linking this entry to the name `to`.

@@ -15,10 +15,11 @@ use dfs_core::types::{ChunkHash, Device, Gid, Kind, MODE_BITS, Special, Timestam
 use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
-use std::fs::Metadata;
+use std::fs::{File, Metadata};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 
 /// statfs(2) types that round times down, with the step in nanoseconds: FAT, exFAT, two drivers of
@@ -47,11 +48,13 @@ pub(crate) struct LocalStat {
     pub(crate) owner: (Uid, Gid),
     /// It is not a directory, and has hard links.
     pub(crate) has_other_names: bool,
+    /// `None` for a file that was described after it was opened.
+    fingerprint: Option<Fingerprint>,
 }
 
 impl LocalStat {
     /// Converts the `stat` of the entry `name` in `dir`, and reads its target if it is a link.
-    pub(super) fn new(stat: &Stat, dir: BorrowedFd<'_>, name: &OsStr) -> Result<LocalStat, Errno> {
+    fn new(stat: &Stat, dir: BorrowedFd<'_>, name: &OsStr) -> Result<LocalStat, Errno> {
         let device = Device {
             major: fs::major(stat.st_rdev),
             minor: fs::minor(stat.st_rdev),
@@ -79,7 +82,35 @@ impl LocalStat {
             mode: stat.st_mode as u16 & MODE_BITS,
             owner: (Uid(stat.st_uid), Gid(stat.st_gid)),
             has_other_names: !is_dir && stat.st_nlink > 1,
+            fingerprint: Some(Fingerprint::of(stat)),
         })
+    }
+
+    /// Returns what is at a path, and the precision of its times; `None` if there is nothing.
+    pub(crate) fn at(path: &Path, follow: bool) -> Result<Option<(LocalStat, u32)>> {
+        let stat = match fs::statat(fs::CWD, path, stat_flags(follow)) {
+            Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
+            stat => stat.and_then(|stat| LocalStat::new(&stat, fs::CWD, path.as_os_str())),
+        };
+        let stat = stat.map_err(|e| local_io_error("read it", path, e))?;
+        let dir = path
+            .parent()
+            .filter(|dir| *dir != Path::new("") && stat.kind != Kind::Dir);
+        Ok(Some((stat, time_step_ns(fs::statfs(dir.unwrap_or(path))))))
+    }
+
+    /// Opens the regular file at `path`, if it is still the one that this describes.
+    pub(crate) fn open(&self, path: &Path) -> Option<File> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(fs::open(path, flags, Mode::empty()).ok()?);
+        self.fingerprint?
+            .matches(&fs::fstat(&file).ok()?)
+            .then_some(file)
+    }
+
+    /// Returns the hash of that file; `None` if it cannot be read or has changed.
+    pub(crate) fn hash(&self, path: &Path) -> Option<ChunkHash> {
+        hash_of(&self.open(path)?).ok()
     }
 
     /// Converts the metadata of an open regular file.
@@ -93,6 +124,7 @@ impl LocalStat {
             mode: meta.mode() as u16 & MODE_BITS,
             owner: (Uid(meta.uid()), Gid(meta.gid())),
             has_other_names: meta.nlink() > 1,
+            fingerprint: None,
         }
     }
 
@@ -103,7 +135,7 @@ impl LocalStat {
 }
 
 /// Returns all names of a directory in the order of a listing in the cluster.
-pub(super) fn sorted_names(dir: &mut fs::Dir) -> Result<Vec<OsString>, Errno> {
+fn sorted_names(dir: &mut fs::Dir) -> Result<Vec<OsString>, Errno> {
     let mut names = Vec::new();
     for entry in dir {
         match entry?.file_name().to_bytes() {
@@ -119,7 +151,53 @@ pub(super) fn sorted_names(dir: &mut fs::Dir) -> Result<Vec<OsString>, Errno> {
     Ok(names)
 }
 
+fn stat_flags(follow: bool) -> AtFlags {
+    let mut flags = AtFlags::empty();
+    flags.set(AtFlags::SYMLINK_NOFOLLOW, !follow);
+    flags
+}
+
+/// Returns the precision of a file system's times, in nanoseconds. 1 unless it is known to be coarser.
+fn time_step_ns(found: Result<fs::StatFs, Errno>) -> u32 {
+    let fs_type = found.map_or(0, |found| found.f_type as u32);
+    let known = TIME_STEPS.iter().find(|(known, _)| *known == fs_type);
+    known.map_or(1, |(_, step)| *step)
+}
+
 impl Dir {
+    /// Opens a directory by its path, only to read it.
+    ///
+    /// # Errors
+    /// `conflict` if it lacks the given device and inode.
+    pub(crate) fn open_listed(
+        path: &Path,
+        identity: Option<(u64, u64)>,
+        follow: bool,
+    ) -> Result<Arc<Dir>> {
+        let mut flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        flags.set(OFlags::NOFOLLOW, !follow);
+        let opened = fs::open(path, flags, Mode::empty()).and_then(|it| Ok((fs::fstat(&it)?, it)));
+        let (stat, file) = opened.map_err(|e| local_io_error("read it", path, e))?;
+        let dir = Dir::new(file.into(), path.to_owned());
+        if identity.is_some_and(|it| it != (stat.st_dev, stat.st_ino)) {
+            return Err(dir.child(".".into()).changed_error());
+        }
+        Ok(dir)
+    }
+
+    /// Returns what one of its names refers to.
+    pub(crate) fn stat_child(&self, name: &OsStr, follow: bool) -> Result<LocalStat> {
+        let dir = self.file.as_fd();
+        let stat =
+            fs::statat(dir, name, stat_flags(follow)).and_then(|it| LocalStat::new(&it, dir, name));
+        stat.map_err(|e| local_io_error("read it", &self.path.join(name), e))
+    }
+
+    /// Returns the precision of the times in it, in nanoseconds.
+    pub(crate) fn time_step_ns(&self) -> u32 {
+        time_step_ns(fs::fstatfs(&self.file))
+    }
+
     /// Returns its [`sorted_names`].
     pub(crate) fn names(&self) -> Result<Vec<OsString>> {
         let names = fs::Dir::read_from(&self.file).and_then(|mut dir| sorted_names(&mut dir));
@@ -127,7 +205,7 @@ impl Dir {
     }
 
     /// Returns the entry for one of its [`names`](Dir::names), or for the local form of a `Name`.
-    pub(crate) fn child(self: &Arc<Dir>, name: OsString) -> Entry {
+    fn child(self: &Arc<Dir>, name: OsString) -> Entry {
         Entry::new(self.clone(), name)
     }
 
@@ -143,16 +221,11 @@ impl Dir {
 }
 
 impl Entry {
-    /// Returns what is here; `None` if the name is free. Unless that is a directory, this entry may
-    /// from now on replace, change or remove it for as long as it stays the same.
-    pub(crate) fn inspect(&mut self) -> Result<Option<LocalStat>> {
-        let Some(stat) = self.stat()? else {
-            return Ok(None);
-        };
-        let found = LocalStat::new(&stat, self.dir.file.as_fd(), &self.name);
-        let found = found.map_err(|e| self.error("read the link", e))?;
-        self.expected = (found.kind != Kind::Dir).then(|| Fingerprint::of(&stat));
-        Ok(Some(found))
+    /// Returns this name as one that may replace, change or remove what was `seen` there, for as long
+    /// as that stays the same. A directory has no such condition.
+    pub(crate) fn expecting(self, seen: &LocalStat) -> Entry {
+        let expected = seen.fingerprint.filter(|_| seen.kind != Kind::Dir);
+        Entry { expected, ..self }
     }
 
     /// Opens a directory whose owner may not list it, and lets the owner in until it is finished or
@@ -171,22 +244,6 @@ impl Entry {
         let dir = self.open_dir().ok()?;
         *dir.read_only.lock() = Some(restore);
         Some(dir)
-    }
-
-    /// Returns the precision of times in this entry's directory, in nanoseconds. 1 unless its file
-    /// system is known to be coarser.
-    pub(crate) fn time_step_ns(&self) -> u32 {
-        let fs_type = fs::fstatfs(&self.dir.file).map_or(0, |found| found.f_type as u32);
-        let known = TIME_STEPS.iter().find(|(known, _)| *known == fs_type);
-        known.map_or(1, |(_, step)| *step)
-    }
-
-    /// Returns the hash of the regular file that was inspected.
-    pub(crate) fn hash(&self) -> Result<ChunkHash> {
-        let file = self.open(OFlags::RDONLY);
-        let file = file.map_err(|e| self.error("open it", e))?;
-        self.ensure_unchanged()?;
-        hash_of(&file).map_err(|e| self.error("read it", e))
     }
 
     /// Sets the attributes of the file that was inspected, which must have no other name.

@@ -18,7 +18,6 @@
 //! - `attributes`: mode, time, owner and extended attributes
 //! - `existing`: recognises what an earlier download wrote
 //! - `listing`: what a directory holds, and changes that are conditional on it
-//! - `walk`: the entries of a tree to upload; it only reads, and may follow links
 //! - `cleanup`: what must be undone however the process ends
 
 mod attributes;
@@ -31,15 +30,12 @@ pub mod names;
 mod part_file;
 mod resume;
 mod special;
-mod walk;
 mod writer;
 
 pub(crate) use attributes::{Attributes, SELINUX_LABEL};
 pub use cleanup::remove_part_files;
 pub(crate) use entry::{Dir, Entry};
-pub(crate) use existing::ExpectedFile;
 pub(crate) use listing::LocalStat;
 pub(crate) use part_file::PartFile;
 pub(crate) use resume::{ContentIdentity, is_part_file};
-pub(crate) use walk::{LocalEntry, LocalWalk, Walked, remote_path};
 pub(crate) use writer::SerialWriter;

@@ -1,17 +1,17 @@
 //! Finds changes of a mirror's target that the mirror has not made. Only the entries that differ
 //! from the target's base are read, and each must be a copy of that entry in a snapshot of the source.
 
-use crate::snapshot::diff::attrs::{AttrMapper, SHARED_RIGHTS};
-use crate::snapshot::diff::compare::{
-    attrs_of, has_markers, is_dir, is_implicit, may_be_copy, own_policy,
-};
-use crate::snapshot::diff::tree::RemoteTree;
-use crate::snapshot::diff::walk::{DiffStep, DiffWalk, EntryDiff};
+use crate::tree::attrs::{AttrMapper, GROUP_RIGHTS, SHARED_RIGHTS};
+use crate::tree::compare::{attrs_of, is_dir, is_implicit, may_be_copy, own_policy};
+use crate::tree::remote::RemoteTree;
+use crate::tree::run::Base;
+use crate::tree::walk::{DiffWalk, EntryDiff, RenameMap, find_renames};
+use dfs_access::PolicyFields;
 use dfs_core::error::Result;
-use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, Policy, SET_ID_BITS, Xattrs};
 use dfs_proto::{AttrChanges, EntryInfo};
 use futures::future::{BoxFuture, try_join};
+use std::sync::Arc;
 
 /// The check of one state of the target.
 pub(super) struct TargetCheck<'a> {
@@ -24,61 +24,110 @@ pub(super) struct TargetCheck<'a> {
     pub(super) mapper: &'a AttrMapper,
 }
 
+/// The result of a [`TargetCheck`].
+pub(super) struct TargetState {
+    /// The relative path of an entry that another writer has changed.
+    pub(super) foreign_change: Option<DfsPath>,
+    /// The mirror has renamed entries since the base.
+    pub(super) has_renames: bool,
+}
+
 impl<'a> TargetCheck<'a> {
-    /// Returns the relative path of an entry that another writer has changed since the target's
-    /// snapshot `base`; without one, since the target was empty.
+    /// Compares the target with its snapshot in `base`; without one, with an empty directory.
     ///
     /// # Errors
     /// Also those of listing any directory of the target that has changed.
-    pub(super) fn find_foreign_change(
-        self,
-        base: Option<&'a RemoteTree>,
-    ) -> BoxFuture<'a, Result<Option<DfsPath>>> {
+    pub(super) fn run(self, base: Option<&'a Base>) -> BoxFuture<'a, Result<TargetState>> {
         Box::pin(async move {
-            let mut walk = DiffWalk::start(base, self.target).await?;
-            let mut steps = walk.next_steps(BATCH_ITEMS_MAX).await?;
-            while !steps.is_empty() {
-                let (next, foreign) =
-                    try_join(walk.next_steps(BATCH_ITEMS_MAX), self.find_in(steps)).await?;
-                if foreign.is_some() {
-                    return Ok(foreign);
-                }
-                steps = next;
+            let renames = match base {
+                Some(base) => self.own_renames(base).await?,
+                None => RenameMap::default(),
+            };
+            let mut state = TargetState {
+                foreign_change: None,
+                has_renames: !renames.is_empty(),
+            };
+            let renames = Arc::new(renames);
+            let old = base.map(|base| &base.target);
+            let mut walk = DiffWalk::start(old, self.target, renames.clone()).await?;
+            let mut next = walk.next_entries().await?;
+            while let Some(entries) = next.take_if(|_| state.foreign_change.is_none()) {
+                (next, state.foreign_change) =
+                    try_join(walk.next_entries(), self.find_in(entries, base, &renames)).await?;
             }
-            Ok(None)
+            Ok(state)
         })
     }
 
-    async fn find_in(&self, steps: Vec<DiffStep>) -> Result<Option<DfsPath>> {
-        let mut entries = Vec::new();
-        for step in steps {
-            match step {
-                DiffStep::Entry(entry) if needs_check(&entry) => entries.push(*entry),
-                DiffStep::Entry(_) | DiffStep::Leave(_) => {}
-                DiffStep::Failed(error) => return Err(*error),
+    /// Returns the renames in the target that the source explains. Any other counts as a removal and a
+    /// creation.
+    async fn own_renames(&self, base: &Base) -> Result<RenameMap> {
+        let mut map = RenameMap::default();
+        let sources = Vec::from_iter(self.sources.iter().filter(|it| it.root != base.source.root));
+        if sources.is_empty() {
+            return Ok(map);
+        }
+        let renames = find_renames(&base.target, self.target, base.time).await?;
+        let froms = Vec::from_iter(renames.iter().map(|it| it.from.clone()));
+        let tos = Vec::from_iter(renames.iter().map(|it| it.to.clone()));
+        let id = |found: &Result<Option<EntryInfo>>| Some(found.as_ref().ok()?.as_ref()?.id());
+        let originals = base.source.find_all(&froms).await?;
+        for source in sources {
+            // On its way, an entry may have the old name of another.
+            let found = source
+                .find_all(if self.is_unfinished { &froms } else { &tos })
+                .await?;
+            for ((rename, original), found) in renames.iter().zip(&originals).zip(&found) {
+                if id(original).is_some() && (id(original) == id(found)) != self.is_unfinished {
+                    map.insert(rename.from.clone(), rename.to.clone());
+                }
             }
         }
+        Ok(map)
+    }
+
+    async fn find_in(
+        &self,
+        entries: Vec<Result<EntryDiff>>,
+        base: Option<&Base>,
+        renames: &RenameMap,
+    ) -> Result<Option<DfsPath>> {
+        let mut entries = entries.into_iter().collect::<Result<Vec<_>>>()?;
+        entries.retain(needs_check);
         for source in self.sources {
-            entries = self.without_copies_of(source, entries).await?;
+            entries = self
+                .without_copies_of(source, &RenameMap::default(), entries)
+                .await?;
+        }
+        // An entry that was renamed, and not yet updated, is as the base has it under its old name.
+        if let Some(base) = base.filter(|_| self.is_unfinished && !renames.is_empty()) {
+            entries = self
+                .without_copies_of(&base.source, renames, entries)
+                .await?;
         }
         // Name the last one: the time of a directory changes with its entries, which follow it.
         Ok(entries.pop().map(|entry| entry.path))
     }
 
-    /// Returns the entries that are not as `source` has them.
+    /// Returns the entries that are not as `source` has them, after `renames`.
     async fn without_copies_of(
         &self,
         source: &RemoteTree,
+        renames: &RenameMap,
         entries: Vec<EntryDiff>,
     ) -> Result<Vec<EntryDiff>> {
-        let paths = Vec::from_iter(entries.iter().map(|entry| entry.path.clone()));
+        let former = |entry: &EntryDiff| {
+            renames
+                .former_path(&entry.path)
+                .unwrap_or(entry.path.clone())
+        };
+        let paths = Vec::from_iter(entries.iter().map(former));
         let originals = source.find_all(&paths).await?;
-        let mut in_source = Vec::new();
-        let mut in_target = Vec::new();
-        for (entry, original) in entries.iter().zip(&originals) {
-            in_source.push((&entry.path, original.as_ref().ok().and_then(Option::as_ref)));
-            in_target.push((&entry.path, entry.new.as_ref()));
-        }
+        let paths = Vec::from_iter(paths.iter().map(|path| source.path(path).ok()));
+        let in_source = paths.iter().zip(&originals);
+        let in_source = in_source.map(|(path, it)| path.as_ref().zip(it.as_ref().ok()?.as_ref()));
+        let in_source = in_source.collect();
+        let in_target = entries.iter().map(EntryDiff::new_entry).collect();
         let (wanted, found) = try_join(
             source.xattrs_of(in_source),
             self.target.xattrs_of(in_target),
@@ -108,8 +157,8 @@ impl<'a> TargetCheck<'a> {
     ) -> bool {
         let original = original
             .filter(|it| is_dir(it) == is_dir(entry.info()) && self.mapper.keeps(it.kind()));
-        let (Some(copy), Some(original)) = (&entry.new, &original) else {
-            return match &entry.new {
+        let (Some(copy), Some(original)) = (entry.new_info(), &original) else {
+            return match entry.new_info() {
                 None => original.as_ref().is_none_or(is_implicit),
                 // Delete markers keep it, perhaps in a child shard. Its entries have their own checks.
                 Some(EntryInfo::Dir(dir)) => {
@@ -118,19 +167,33 @@ impl<'a> TargetCheck<'a> {
                 Some(_) => false,
             };
         };
-        let mut wanted = self.mapper.wanted(original, original_xattrs).changes;
+        let mut wanted = self
+            .mapper
+            .wanted(attrs_of(original), original.kind(), original_xattrs)
+            .changes;
+        if !self.mapper.is_admin {
+            // A copy that is not certain to get its group gives that group less.
+            wanted.mode.set &= attrs_of(copy).mode | !GROUP_RIGHTS;
+        }
         let mut temporary_bits = self.mapper.missing_rights(wanted.mode.set);
         let has_content = match (copy, original) {
             (EntryInfo::File(copy), EntryInfo::File(original)) => {
                 // An edited file has no hash to compare, and the mirror writes only entire files.
                 let is_edited = copy.generation().version != copy.content_etag().version;
-                may_be_copy(copy, original) && (entry.is_same_version || !is_edited)
+                may_be_copy(copy, original) && (entry.is_same_version() || !is_edited)
+            }
+            // It was created for a renamed entry, and has none of its attributes yet.
+            (EntryInfo::Dir(copy), EntryInfo::Dir(_))
+                if self.is_unfinished
+                    && copy.attrs.mode & SHARED_RIGHTS == 0
+                    && copy.attrs.uid == self.mapper.caller =>
+            {
+                return true;
             }
             (EntryInfo::Dir(copy), EntryInfo::Dir(_)) => {
                 temporary_bits |= SET_ID_BITS;
                 // Pruning an implicit directory sets the time of its parent.
-                let may_prune =
-                    matches!(&entry.old, Some(EntryInfo::Dir(old)) if old.stats.implicit_dirs > 0);
+                let may_prune = matches!(entry.old_info(), Some(EntryInfo::Dir(old)) if old.stats.implicit_dirs > 0);
                 if self.is_unfinished || may_prune || !self.mapper.controls(&copy.attrs) {
                     wanted.mtime = None;
                 }
@@ -141,9 +204,9 @@ impl<'a> TargetCheck<'a> {
                 self.is_unfinished
                     || trees.any(|tree| tree.has_cluster_defaults(&entry.path))
                     || is_copied_policy(
-                        own_policy(entry.new.as_ref()),
+                        own_policy(entry.new_info()),
                         own_policy(Some(original)),
-                        own_policy(entry.old.as_ref()),
+                        own_policy(entry.old_info()),
                     )
             }
             _ => false,
@@ -156,59 +219,43 @@ impl<'a> TargetCheck<'a> {
     }
 }
 
-/// Returns whether the mirror makes `copy` of `original`. A target that rejects a redundancy or a
-/// compression keeps the one that it had `before`.
-fn is_copied_policy(copy: Policy, mut original: Policy, before: Policy) -> bool {
-    if copy.redundancy == before.redundancy {
-        original.redundancy = before.redundancy;
-    }
-    if copy.compression == before.compression {
-        original.compression = before.compression;
-    }
-    copy == original
+/// Returns whether the mirror makes `copy` of `original`. A target keeps the fields that it had
+/// `before`, if the source sets none or the target rejects them.
+fn is_copied_policy(copy: Policy, original: Policy, before: Policy) -> bool {
+    let changed = PolicyFields::that_differ(&before, &copy);
+    changed.without(PolicyFields::that_differ(&original, &copy)) == changed
 }
 
-/// Returns the relative path of an entry that has changed in `source` since `base`, and is missing
-/// in `target`. Implicit directories do not count, because the target prunes the empty ones.
-pub(super) async fn find_missing_entry(
+/// Returns the relative path of an entry that `source` has created or removed since `base`, and `target`
+/// has not. Directories count only if they are missing and not implicit: the target prunes empty ones,
+/// and keeps those with delete markers.
+pub(super) async fn find_unapplied(
     base: Option<&RemoteTree>,
     source: &RemoteTree,
     target: &RemoteTree,
+    mapper: &AttrMapper,
 ) -> Result<Option<DfsPath>> {
-    let mut walk = DiffWalk::start(base, source).await?;
-    loop {
-        let steps = walk.next_steps(BATCH_ITEMS_MAX).await?;
-        if steps.is_empty() {
-            return Ok(None);
-        }
-        let mut paths = Vec::new();
-        for step in steps {
-            match step {
-                DiffStep::Entry(entry) if entry.new.is_some() && !is_implicit(entry.info()) => {
-                    paths.push(entry.path);
-                }
-                DiffStep::Entry(_) | DiffStep::Leave(_) => {}
-                DiffStep::Failed(error) => return Err(*error),
-            }
-        }
-        let copies = target.find_all(&paths).await?;
-        for (path, copy) in paths.into_iter().zip(copies) {
-            if copy?.is_none() {
-                return Ok(Some(path));
+    let mut walk = DiffWalk::start(base, source, Arc::default()).await?;
+    while let Some(entries) = walk.next_entries().await? {
+        let mut entries = entries.into_iter().collect::<Result<Vec<_>>>()?;
+        entries.retain(|it| mapper.keeps(it.info().kind()) && !is_implicit(it.info()));
+        let paths = Vec::from_iter(entries.iter().map(|entry| entry.path.clone()));
+        for (entry, copy) in entries.into_iter().zip(target.find_all(&paths).await?) {
+            let is_unapplied = match copy? {
+                None => entry.new.is_some(),
+                Some(copy) => entry.new.is_none() && !is_dir(&copy) && !is_dir(entry.info()),
+            };
+            if is_unapplied {
+                return Ok(Some(entry.path));
             }
         }
     }
-}
-
-/// Returns whether a live tree is versioned, or has delete markers in a versioned subdirectory.
-pub(super) async fn may_have_markers(tree: &RemoteTree) -> Result<bool> {
-    let is_versioned = tree.client.versioning().state(&tree.root).await?.is_some();
-    Ok(is_versioned || has_markers(&tree.stat_dir(&DfsPath::root()).await?))
+    Ok(None)
 }
 
 /// Returns false for the top of a new target, and for a directory that the walk only passes through.
 fn needs_check(entry: &EntryDiff) -> bool {
-    match (&entry.old, &entry.new) {
+    match (entry.old_info(), entry.new_info()) {
         (Some(EntryInfo::Dir(old)), Some(EntryInfo::Dir(new))) => {
             old.tag() != new.tag() || old.attrs.ctime != new.attrs.ctime
         }

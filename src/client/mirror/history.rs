@@ -2,11 +2,14 @@
 //!
 //! A snapshot is named `mirror-ID-TIME`, where ID stands for both clusters and both paths, in order.
 //! A mirror also accepts the snapshots of the reverse mirror as its base, so that failing back is
-//! incremental.
+//! incremental. If entries have failed, the target's snapshot is `mirror-ID-TIME-partial`.
 
 use dfs_core::codec;
 use dfs_core::types::{ChunkHash, ClusterId, DfsPath, SnapshotOrigin};
 use dfs_proto::SnapshotInfo;
+
+/// Ends the name of a target's snapshot that lacks entries of the source's.
+pub(super) const PARTIAL_SUFFIX: &str = "-partial";
 
 /// One side of a mirror.
 pub(super) type MirrorEnd<'a> = (ClusterId, &'a DfsPath);
@@ -53,9 +56,19 @@ impl MirrorHistory {
         snapshot.name.as_str().starts_with(&self.prefix)
     }
 
-    /// Returns the target's snapshot of the same name.
+    /// Returns the target's snapshot of the same name, or its partial one.
     pub(super) fn copy_of(&self, snapshot: &SnapshotInfo) -> Option<&SnapshotInfo> {
-        self.target.iter().find(|it| it.name == snapshot.name)
+        let name = snapshot.name.as_str();
+        let is_copy = |it: &&SnapshotInfo| {
+            let rest = it.name.as_str().strip_prefix(name);
+            rest.is_some_and(|rest| rest.is_empty() || rest == PARTIAL_SUFFIX)
+        };
+        self.target.iter().find(is_copy)
+    }
+
+    /// Returns whether the target has all of a snapshot.
+    pub(super) fn is_complete(&self, snapshot: &SnapshotInfo) -> bool {
+        self.target.iter().any(|it| it.name == snapshot.name)
     }
 
     /// Returns the source's snapshots that the target has too, newest first. The first is the *base*.
@@ -85,8 +98,11 @@ impl MirrorHistory {
             .iter()
             .rev()
             .skip_while(|it| self.copy_of(it).is_none());
+        // Failing back starts from the newest complete one.
+        let complete = self.source.iter().rfind(|it| self.is_complete(it));
         let older = from_base
             .skip(1)
+            .filter(|it| Some(*it) != complete)
             .filter(|it| self.is_forward(it) || self.copy_of(it).is_some());
         older
             .cloned()
@@ -94,15 +110,20 @@ impl MirrorHistory {
             .collect()
     }
 
-    /// Returns the target's snapshots that precede its `keep` newest ones up to the base.
+    /// Returns the target's snapshots that precede its `keep` newest complete ones up to the base, and
+    /// the partial ones that precede the base.
     pub(super) fn obsolete_in_target(&self, keep: usize) -> Vec<SnapshotInfo> {
-        let base = self.common().first().map(|base| base.name.clone());
-        let from_base = self
-            .target
-            .iter()
-            .rev()
-            .skip_while(|it| Some(&it.name) != base.as_ref());
-        from_base.skip(keep.max(1)).cloned().collect()
+        let base = self.common().first().and_then(|base| self.copy_of(base));
+        let from_base = self.target.iter().rev().skip_while(|it| Some(*it) != base);
+        let mut complete = 0;
+        let is_obsolete = |it: &&SnapshotInfo| {
+            if it.name.as_str().ends_with(PARTIAL_SUFFIX) {
+                return Some(*it) != base;
+            }
+            complete += 1;
+            complete > keep.max(1)
+        };
+        from_base.filter(is_obsolete).cloned().collect()
     }
 }
 
@@ -119,17 +140,19 @@ mod tests {
     use dfs_proto::SnapshotAttrs;
 
     /// Each letter is a snapshot: a lowercase one of this mirror, an uppercase one of its reverse.
+    /// In the target, `p` and `q` are partial.
     fn history(source: &str, target: &str) -> MirrorHistory {
         let root = DfsPath::root();
         let [from, to] = [1, 2].map(|byte| (ClusterId([byte; 16]), &root));
-        let snapshot = |letter: char| {
+        let snapshot = |letter: char, suffix: &str| {
+            let suffix = if "pq".contains(letter) { suffix } else { "" };
             let prefix = if letter.is_lowercase() {
                 name_prefix(from, to)
             } else {
                 name_prefix(to, from)
             };
             SnapshotInfo {
-                name: Name::parse(&format!("{prefix}{letter}")).unwrap(),
+                name: Name::parse(&format!("{prefix}{letter}{suffix}")).unwrap(),
                 attrs: SnapshotAttrs {
                     id: SnapshotId(letter.into()),
                     created: WallTime(0),
@@ -141,13 +164,14 @@ mod tests {
                 },
             }
         };
-        let [source, target] = [source, target].map(|all| all.chars().map(snapshot).collect());
+        let [source, target] = [(source, ""), (target, PARTIAL_SUFFIX)]
+            .map(|(all, suffix)| all.chars().map(|it| snapshot(it, suffix)).collect());
         MirrorHistory::new(from, to, source, target)
     }
 
     fn letters(all: Vec<SnapshotInfo>) -> String {
         all.iter()
-            .filter_map(|it| it.name.as_str().chars().next_back())
+            .filter_map(|it| char::from_u32(it.attrs.id.0 as u32))
             .collect()
     }
 
@@ -159,6 +183,8 @@ mod tests {
             ["bc", "ab", "c", "", "a"],
             ["bcd", "b", "dc", "c", ""],
             ["bcd", "bd", "", "cb", "b"],
+            ["bpq", "abpq", "", "p", "pa"],
+            ["bpr", "bpr", "", "pb", "pb"],
             // Failing back, after the reverse mirror has left C unfinished.
             ["AB", "BC", "", "", ""],
             ["ABd", "BCd", "", "B", "CB"],

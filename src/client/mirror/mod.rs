@@ -1,11 +1,13 @@
 //! Mirrors a directory to another cluster. All state is in the snapshots of the two sides.
 //!
 //! - `run`: the steps of one run
+//! - `report`: its options and its result
 //! - `history`: what those snapshots tell about earlier runs
 //! - `check`: finds changes of the target that the mirror has not made
 
 mod check;
 mod history;
+mod report;
 mod run;
 
-pub use run::{MirrorOptions, MirrorReport};
+pub use report::{MirrorOptions, MirrorReport};

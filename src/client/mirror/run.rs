@@ -4,12 +4,15 @@
 use crate::api::options::OpIds;
 use crate::client::{Client, Snapshots};
 use crate::lock::{LockGuard, LockOptions};
-use crate::mirror::check::{TargetCheck, find_missing_entry, may_have_markers};
-use crate::mirror::history::MirrorHistory;
-use crate::snapshot::diff::apply::{ApplyJob, ApplyMode, ApplyOptions, MirrorBase};
-use crate::snapshot::diff::attrs::AttrMapper;
-use crate::snapshot::diff::tree::RemoteTree;
-use crate::sync::{SyncProgress, SyncReport};
+use crate::mirror::check::{TargetCheck, TargetState, find_unapplied};
+use crate::mirror::history::{MirrorHistory, PARTIAL_SUFFIX};
+use crate::mirror::report::{MirrorOptions, MirrorReport};
+use crate::transfer::progress::{NoProgress, Progress};
+use crate::tree::attrs::AttrMapper;
+use crate::tree::keep::{Keep, Verb};
+use crate::tree::remote::RemoteTree;
+use crate::tree::run::Base;
+use crate::tree::verbs::apply::ApplyJob;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{CopyKind, DfsPath, Name, SnapshotOrigin};
 use dfs_proto::{DirSnapshots, LockScope, SnapshotInfo};
@@ -26,60 +29,29 @@ const LOCK_OPTIONS: LockOptions = LockOptions {
     wait: Duration::from_secs(15),
 };
 
-/// Options for [`Snapshots::mirror`].
-#[derive(Clone, Debug)]
-pub struct MirrorOptions {
-    /// How many of the mirror's snapshots the target keeps. Default: 2; 0 counts as 1.
-    pub keep: usize,
-    /// Overwrites a changed or foreign target, after taking a snapshot of it. Default: false.
-    pub force: bool,
-    /// How the changes are applied.
-    pub apply: ApplyOptions,
-}
-
-impl Default for MirrorOptions {
-    fn default() -> Self {
-        MirrorOptions {
-            keep: 2,
-            force: false,
-            apply: ApplyOptions::default(),
-        }
-    }
-}
-
-/// The result of one run of a mirror.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MirrorReport {
-    /// What was changed in the target, and how many entries could not be.
-    pub changes: SyncReport,
-    /// The snapshot that both sides have now. `None` in a dry run, and if any entry has failed.
-    pub snapshot: Option<Name>,
-    /// The snapshot that both sides had before. `None` in the first run.
-    pub base: Option<Name>,
-    /// Bytes of the written files that the target had already.
-    pub reused_bytes: u64,
-    /// The target's snapshot of the state that `force` has overwritten.
-    pub saved_as: Option<Name>,
-}
-
 struct MirrorRun<'a> {
     source: RemoteTree,
     target: RemoteTree,
     history: MirrorHistory,
     mapper: AttrMapper,
     options: &'a MirrorOptions,
-    progress: &'a dyn SyncProgress,
+    progress: &'a dyn Progress,
     report: MirrorReport,
+    /// The target has the names of the base: no interrupted run has renamed any, and no other writer.
+    has_base_names: bool,
+    /// The target has no base, and is overwritten.
+    is_foreign: bool,
 }
 
 impl<'a> Snapshots<'a> {
     /// Makes the directory `to` of the cluster `target` like a new snapshot of `from`, and then creates
     /// a snapshot of the same name there. Only what has changed since the last run is transferred.
-    /// Owners are matched by name, and otherwise keep their numbers.
+    /// Owners are matched by name.
     ///
     /// # Errors
     /// `conflict` if the target has changed since the last run, or is neither empty nor a mirror of
-    /// `from`; `locked` while another mirror writes to it; `usage` if one directory contains the
+    /// `from`; `no_space` if the snapshot does not fit in a quota;
+    /// `locked` while another mirror writes to it; `usage` if one directory contains the
     /// other. Failures of single entries are passed to `progress`, and counted.
     pub fn mirror(
         self,
@@ -87,7 +59,7 @@ impl<'a> Snapshots<'a> {
         target: &'a Client,
         to: &'a DfsPath,
         options: &'a MirrorOptions,
-        progress: &'a dyn SyncProgress,
+        progress: &'a dyn Progress,
     ) -> BoxFuture<'a, Result<MirrorReport>> {
         Box::pin(async move {
             let source = RemoteTree::new(self.client, from);
@@ -103,7 +75,7 @@ impl<'a> Snapshots<'a> {
                     .at(to)
                     .hint("pass the identity of the other cluster to --to"));
             }
-            source.stat_dir(&DfsPath::root()).await?;
+            source.stat_root().await?;
             if options.apply.dry_run {
                 return run(source, target, options, progress).boxed().await;
             }
@@ -121,7 +93,7 @@ impl<'a> Snapshots<'a> {
 /// Creates the target if it is missing, and keeps other mirrors away from it. The lock only spares
 /// them conflicts: no rule depends on it.
 async fn lock_target(target: &RemoteTree) -> Result<LockGuard> {
-    let RemoteTree { client, root } = target;
+    let RemoteTree { client, root, .. } = target;
     if target.find_root().await?.is_none() {
         client
             .fs()
@@ -151,12 +123,15 @@ async fn run(
     source: RemoteTree,
     target: RemoteTree,
     options: &MirrorOptions,
-    progress: &dyn SyncProgress,
+    progress: &dyn Progress,
 ) -> Result<MirrorReport> {
     let (in_source, in_target, mapper) = tokio::join!(
         source.client.snapshots().list(&source.root),
         target.client.snapshots().list(&target.root),
-        AttrMapper::new(&source.client, &target.client),
+        async {
+            let accounts = source.client.fs().all_account_names().await?.into();
+            AttrMapper::by_name(Keep::all(Verb::Mirror), Some(&accounts), &target.client).await
+        },
     );
     let in_source = in_source?;
     // Only a dry run has not created the target.
@@ -181,11 +156,13 @@ async fn run(
         options,
         progress,
         report: MirrorReport::default(),
+        has_base_names: true,
+        is_foreign: false,
     };
     let common = run.history.common();
     let is_own_base = common
         .first()
-        .is_some_and(|base| run.history.is_forward(base));
+        .is_some_and(|base| run.history.is_forward(base) && run.history.is_complete(base));
     if is_own_base && (common.len() > 1 || !has_completed) && !options.apply.dry_run {
         // The last run has ended between creating the target's snapshot and verifying it. If that
         // snapshot is removed now, the check below finds the change.
@@ -201,20 +178,29 @@ async fn run(
 
 impl MirrorRun<'_> {
     /// Returns a snapshot that both sides have: 0 is the newest.
-    fn base(&self, age: usize) -> Result<Option<MirrorBase>> {
+    fn base(&self, age: usize) -> Result<Option<Base>> {
         let Some(snapshot) = self.history.common().get(age).copied() else {
             return Ok(None);
         };
-        Ok(Some(MirrorBase {
+        let copy = self.history.copy_of(snapshot).expect("it is common");
+        let mut older = self.history.common().into_iter().skip(age);
+        let complete = older
+            .find(|it| self.history.is_complete(it))
+            .filter(|it| *it != snapshot);
+        Ok(Some(Base {
+            older_source: complete
+                .map(|it| self.source.snapshot(&it.name))
+                .transpose()?,
             source: self.source.snapshot(&snapshot.name)?,
-            target: self.target.snapshot(&snapshot.name)?,
-            created: snapshot.attrs.created,
+            target: self.target.snapshot(&copy.name)?,
+            time: snapshot.attrs.created,
+            has_same_names: self.has_base_names,
+            is_complete: self.has_base_names && self.history.is_complete(snapshot),
         }))
     }
 
-    /// Returns the relative path of an entry of the target that comes neither from the base nor from
-    /// one of these snapshots.
-    async fn find_foreign_change(&self, pending: &[SnapshotInfo]) -> Result<Option<DfsPath>> {
+    /// Checks that each entry of the target comes from the base or from one of these snapshots.
+    async fn check_target(&self, pending: &[SnapshotInfo]) -> Result<TargetState> {
         let base = self.base(0)?;
         let mut sources = Vec::new();
         for snapshot in pending {
@@ -227,8 +213,7 @@ impl MirrorRun<'_> {
             is_unfinished: !pending.is_empty(),
             mapper: &self.mapper,
         };
-        let in_target = base.as_ref().map(|base| &base.target);
-        check.find_foreign_change(in_target).await
+        check.run(base.as_ref()).await
     }
 
     /// Checks that only this mirror has written to the target. If not, and with `force`, saves the
@@ -236,7 +221,9 @@ impl MirrorRun<'_> {
     async fn claim_target(&mut self) -> Result<bool> {
         let pending = self.history.pending();
         let is_first_run = pending.is_empty() && self.history.common().is_empty();
-        let why = match self.find_foreign_change(&pending).await? {
+        let state = self.check_target(&pending).await?;
+        self.has_base_names = !state.has_renames;
+        let why = match state.foreign_change {
             _ if is_first_run && self.history.has_other_mirror => {
                 "it belongs to another mirror".to_owned()
             }
@@ -253,19 +240,30 @@ impl MirrorRun<'_> {
         if !self.options.force {
             return Err(self.rejection(why));
         }
+        self.has_base_names = false;
+        let common = self.history.common();
+        let base = common.first().and_then(|base| self.history.copy_of(base));
+        self.is_foreign = base.is_none();
         if self.options.apply.dry_run {
             return Ok(false);
         }
-        let Some(base) = &self.report.base else {
+        let Some(base) = base else {
             self.report.saved_as = Some(self.target.save_state().await?);
             return Ok(false);
         };
+        // What fails here is tried again from the source, which also brings back lost chunks.
         let snapshots = self.target.client.snapshots();
         let rollback = snapshots
-            .rollback(&self.target.root, base, &self.options.apply, self.progress)
+            .rollback(
+                &self.target.root,
+                &base.name,
+                &self.options.apply,
+                &NoProgress,
+            )
             .await?;
         self.report.saved_as = rollback.saved_as;
-        Ok(self.report.add_pass(rollback.changes))
+        self.has_base_names = self.report.add_pass(rollback.changes);
+        Ok(self.has_base_names)
     }
 
     fn rejection(&self, why: String) -> Error {
@@ -274,7 +272,7 @@ impl MirrorRun<'_> {
             format!("cannot mirror to it, because {why}"),
         )
         .at(&self.target.root)
-        .hint("to take a snapshot of it and then overwrite it, use --overwrite")
+        .hint("if it has newer work, mirror that back first; to take a snapshot of it and then overwrite it, use --overwrite")
     }
 
     /// Completes the snapshot of an interrupted run, if any, and then copies a new one.
@@ -290,8 +288,15 @@ impl MirrorRun<'_> {
         if let [snapshot] = &pending[..] {
             self.progress
                 .note(&format!("resuming with the snapshot {}", snapshot.name));
-            // If this fails again, go on anyway: an entry stays unreadable in that snapshot.
-            is_incremental = self.copy_snapshot(snapshot, matches_base).boxed().await?;
+            is_incremental = match self.copy_snapshot(snapshot, matches_base).boxed().await {
+                // A newer one may fit.
+                Err(error) if error.code == Code::NoSpace => {
+                    let state = self.check_target(&pending).await?;
+                    self.has_base_names &= !state.has_renames;
+                    false
+                }
+                copied => copied.map(|()| true)?,
+            };
         }
         let MirrorHistory { prefix, target, .. } = &self.history;
         let snapshot = self
@@ -299,106 +304,96 @@ impl MirrorRun<'_> {
             .create_snapshot(prefix, SnapshotOrigin::Mirror, target)
             .await?;
         self.history.source.push(snapshot.clone());
-        if self
-            .copy_snapshot(&snapshot, is_incremental)
-            .boxed()
-            .await?
-        {
-            self.report.snapshot = Some(snapshot.name);
+        let copied = self.copy_snapshot(&snapshot, is_incremental).boxed().await;
+        if copied.as_ref().is_err_and(|it| it.code == Code::NoSpace) {
+            self.remove_obsolete().await?;
         }
-        Ok(())
+        copied
     }
 
-    /// Makes the target like a pending snapshot. Returns whether that has become the base.
-    async fn copy_snapshot(
-        &mut self,
-        snapshot: &SnapshotInfo,
-        is_incremental: bool,
-    ) -> Result<bool> {
+    /// Makes the target like a pending snapshot, which becomes the base.
+    async fn copy_snapshot(&mut self, snapshot: &SnapshotInfo, is_incremental: bool) -> Result<()> {
         let source = self.source.snapshot(&snapshot.name)?;
         let is_complete = self.apply(&source, is_incremental).await?;
-        if is_complete {
-            let snapshots = self.target.client.snapshots();
-            let name = Some(&snapshot.name);
-            let copy = snapshots
-                .create(
-                    &self.target.root,
-                    name,
-                    SnapshotOrigin::Mirror,
-                    &OpIds::Automatic,
-                )
-                .await?;
-            self.history.target.push(copy.snapshot);
-            if let Some(path) = self.verify_base().boxed().await? {
-                let path = self.target.path(&path)?;
-                return Err(self.rejection(format!("it has changed during this run (at {path})")));
-            }
+        let suffix = if is_complete { "" } else { PARTIAL_SUFFIX };
+        let name = Name::parse(&format!("{}{suffix}", snapshot.name))?;
+        let snapshots = self.target.client.snapshots();
+        let root = &self.target.root;
+        let create = snapshots.create(root, Some(&name), SnapshotOrigin::Mirror, &OpIds::Automatic);
+        self.history.target.push(create.await?.snapshot);
+        if let Some(path) = self.verify_base().boxed().await? {
+            let path = self.target.path(&path)?;
+            return Err(self.rejection(format!("it has changed during this run (at {path})")));
         }
-        self.remove_obsolete().await?;
-        Ok(is_complete)
+        self.has_base_names = true;
+        self.is_foreign = false;
+        self.report.snapshot = is_complete.then(|| name.clone());
+        self.report.partial_snapshot = (!is_complete).then_some(name);
+        self.remove_obsolete().await
     }
 
     /// Makes the target like `source`. Returns whether all entries have succeeded.
     async fn apply(&mut self, source: &RemoteTree, is_incremental: bool) -> Result<bool> {
-        let base = self.base(0)?.filter(|_| is_incremental);
+        let mut base = self.base(0)?;
+        if let Some(base) = &mut base {
+            base.is_complete &= is_incremental;
+        }
         let job = ApplyJob {
             source,
             target: &self.target,
-            mode: ApplyMode::Mirror(base.as_ref()),
+            base: base.as_ref(),
+            is_foreign: self.is_foreign,
             mapper: &self.mapper,
             options: &self.options.apply,
             progress: self.progress,
         };
         let applied = job.run().await?;
-        self.report.reused_bytes += applied.tree.reused_bytes;
-        Ok(self.report.add_pass(applied.changes))
+        Ok(self.report.add_pass(applied))
     }
 
-    /// Verifies that the target's newest snapshot equals the source's, and records the run. Otherwise
-    /// removes that snapshot, and returns the relative path of a difference: no later run would notice
-    /// a change that is part of its base.
+    /// Verifies the target's newest snapshot against the source's, and records a complete run.
+    /// Otherwise removes that snapshot, and returns the relative path of a difference: no later run
+    /// would notice a change that is part of its base.
     async fn verify_base(&mut self) -> Result<Option<DfsPath>> {
         let original = self.history.common()[0].clone();
+        let is_complete = self.history.is_complete(&original);
         let copy = self
             .history
             .copy_of(&original)
             .expect("it is common")
             .clone();
         let target = self.target.snapshot(&copy.name)?;
-        let sources = [self.source.snapshot(&original.name)?];
+        let mut sources = vec![self.source.snapshot(&original.name)?];
+        if !is_complete {
+            // An entry that has failed is as an earlier run has left it.
+            for earlier in self.history.source.iter().filter(|it| **it != original) {
+                sources.push(self.source.snapshot(&earlier.name)?);
+            }
+        }
         let check = TargetCheck {
             target: &target,
             sources: &sources,
-            is_unfinished: false,
+            is_unfinished: !is_complete,
             mapper: &self.mapper,
         };
         let previous = self.base(1)?;
-        let in_target = previous.as_ref().map(|base| &base.target);
-        let mut difference = check.find_foreign_change(in_target).await?;
-        // Only the totals reveal that a new entry was removed again. Ordinary users copy no devices.
-        let lacks_entries = self.mapper.is_admin && copy.attrs.entries < original.attrs.entries;
-        if lacks_entries && difference.is_none() {
+        let mut difference = check.run(previous.as_ref()).await?.foreign_change;
+        // Only the totals reveal that another writer has undone a creation or a removal.
+        if is_complete && difference.is_none() && copy.attrs.entries != original.attrs.entries {
             let in_source = previous.as_ref().map(|base| &base.source);
-            difference = find_missing_entry(in_source, &sources[0], &target).await?;
+            difference = find_unapplied(in_source, &sources[0], &target, &self.mapper).await?;
         }
-        // Delete markers keep directories that the source lacks.
-        let has_extra =
-            copy.attrs.entries > original.attrs.entries && !may_have_markers(&self.target).await?;
-        if has_extra || copy.attrs.bytes != original.attrs.bytes {
+        if is_complete && copy.attrs.bytes != original.attrs.bytes {
             difference.get_or_insert_with(DfsPath::root);
         }
         if difference.is_some() {
             remove_snapshots(&self.target, vec![copy], &mut self.history.target).await?;
-        } else {
+        } else if is_complete {
             let snapshots = self.source.client.snapshots();
             let as_of = Some(original.attrs.created);
+            let root = &self.source.root;
             snapshots
-                .record_copy(
-                    &self.source.root,
-                    CopyKind::Mirror,
-                    as_of,
-                    &OpIds::Automatic,
-                )
+                .record_copy(root, CopyKind::Mirror, as_of, &OpIds::Automatic)
                 .await?;
         }
         Ok(difference)
@@ -410,7 +405,7 @@ impl MirrorRun<'_> {
         let mut in_use = self.history.pending();
         for index in (1..in_use.len()).rev() {
             let older = in_use.remove(index);
-            if self.find_foreign_change(&in_use).await?.is_some() {
+            if self.check_target(&in_use).await?.foreign_change.is_some() {
                 in_use.insert(index, older);
             }
         }
@@ -461,20 +456,4 @@ async fn remove_snapshots(
         }
     }
     Ok(())
-}
-
-impl MirrorReport {
-    /// Adds the changes of one pass over the target, and returns whether it was complete. Each pass
-    /// retries what has failed before, so only the failures of the last one count.
-    fn add_pass(&mut self, mut pass: SyncReport) -> bool {
-        let earlier = &self.changes;
-        pass.copied += earlier.copied;
-        pass.deleted += earlier.deleted;
-        pass.updated += earlier.updated;
-        pass.created_dirs += earlier.created_dirs;
-        pass.sent_bytes += earlier.sent_bytes;
-        pass.not_kept += earlier.not_kept;
-        self.changes = pass;
-        self.changes.conflicts + self.changes.failed == 0
-    }
 }

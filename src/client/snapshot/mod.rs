@@ -1,6 +1,5 @@
 //! The snapshots of directories. Their contents are read like any path, below `DIR/.snap/NAME`.
 //!
-//! - `diff/`: compares, clones, rolls back and mirrors them
 //! - `manage`: creates and removes snapshots and schedules
 //! - `list`: lists them, also for a whole tree
 //! - `temporary`: a guard that keeps a temporary snapshot from expiring, and one that holds a snapshot
@@ -8,7 +7,6 @@
 //! - `by_time`: finds the snapshot of a path at some time
 
 pub(crate) mod by_time;
-pub(crate) mod diff;
 mod list;
 pub(crate) mod manage;
 mod placement;

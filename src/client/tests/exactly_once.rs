@@ -627,7 +627,7 @@ async fn tree_put_resumes_under_the_id_of_its_root_directory() {
         .put_tree(&local, to, &with_op_id("job"), &NoProgress)
         .await;
     let report = put.unwrap();
-    assert_eq!((report.files, report.failed), (21, 0));
+    assert_eq!((report.files, report.failures()), (21, 0));
     // The first run stored all small files, in one request.
     let small = 20 * INLINE;
     assert_eq!(report.reused_bytes, small + u64::from(sent) * CHUNK);
@@ -638,14 +638,14 @@ async fn tree_put_resumes_under_the_id_of_its_root_directory() {
         .files()
         .put_tree(&local, to, &other, &NoProgress)
         .await;
-    assert_eq!(put.unwrap().failed, 21);
+    assert_eq!(put.unwrap().failures(), 21);
     // A file with different content is a conflict.
     std::fs::write(local.join("f0"), "changed").unwrap();
     let put = client
         .files()
         .put_tree(&local, to, &with_op_id("job"), &NoProgress)
         .await;
-    assert_eq!(put.unwrap().failed, 1);
+    assert_eq!(put.unwrap().failures(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -669,7 +669,7 @@ async fn tree_get_resumes_in_the_directory_that_it_created() {
         .files()
         .get_tree(from, &out, &options, &NoProgress)
         .await;
-    assert_eq!(got.unwrap().failed, 1);
+    assert_eq!(got.unwrap().failures(), 1);
     // A local file that was modified meanwhile is not replaced.
     std::fs::write(out.join("f0"), "changed").unwrap();
     node.state().chunks().insert(lost, kept);
@@ -678,7 +678,7 @@ async fn tree_get_resumes_in_the_directory_that_it_created() {
         .get_tree(from, &out, &options, &NoProgress)
         .await;
     let report = got.unwrap();
-    assert_eq!((report.files, report.failed), (20, 1));
+    assert_eq!((report.files, report.failures()), (20, 1));
     assert!(report.reused_bytes >= 19 * INLINE, "{report:?}");
     assert_eq!(std::fs::read(out.join("f0")).unwrap(), b"changed");
     std::fs::remove_file(out.join("f0")).unwrap();
@@ -692,7 +692,7 @@ async fn tree_get_resumes_in_the_directory_that_it_created() {
         .get_tree(from, &out, &options, &NoProgress)
         .await;
     let report = got.unwrap();
-    assert_eq!((report.failed, report.transferred_bytes), (0, 0));
+    assert_eq!((report.failures(), report.transferred_bytes), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]

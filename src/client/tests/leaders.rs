@@ -1,16 +1,13 @@
 //! Tests against an in-memory cluster whose leaders change, freeze and crash.
 
+use crate::PutOptions;
 use crate::admin;
 use crate::api::options::{ListOptions, OpIds};
 use crate::client::Client;
-use crate::local::{LocalWalk, Walked};
 use crate::testing::{SECOND, SecondShard, TestCluster};
-use crate::tests::path;
-use crate::transfer::progress::NoProgress;
-use crate::upload::write::writer::Writer;
-use crate::{Overwrite, PutOptions};
+use crate::tests::{Before, path};
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{GroupId, Kind, NodeId, Precondition, ReadLevel, Replacement};
+use dfs_core::types::{GroupId, NodeId, Precondition, ReadLevel, Replacement};
 use dfs_proto::Removal;
 use dfs_shard::testing;
 use futures::future::join_all;
@@ -342,15 +339,12 @@ async fn failed_request_with_many_paths_names_the_first() {
         std::fs::write(local.path().join(name), name).unwrap();
     }
     cluster.elect(Some(1));
-    cluster.faults(|faults| faults.lost_replies = u32::MAX);
+    let lose_replies = || cluster.faults(|faults| faults.lost_replies = u32::MAX);
+    let progress = Before("one", &lose_replies);
     let put = PutOptions::default();
-    let walk = LocalWalk::new(local.path(), path("/d"), &put.excludes, false);
-    let files = walk.filter_map(|walked| match walked {
-        Walked::Entry(entry) if entry.stat.kind == Kind::File => Some((entry, Overwrite::IfAbsent)),
-        _ => None,
-    });
-    let writer = Writer::new(&client, &put, &NoProgress);
-    let error = writer.put_entries(files.collect());
+    let error = client
+        .files()
+        .put_tree(local.path(), path("/d"), &put, &progress);
     let error = error.await.unwrap_err();
     assert!(error.may_have_happened);
     assert!(error.path.is_some_and(|at| at.starts_with("/d/")));

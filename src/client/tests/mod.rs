@@ -50,6 +50,17 @@ struct RecordedProgress {
     notes: Mutex<Vec<String>>,
 }
 
+/// Calls a function just before the entry with this relative path is changed.
+pub(crate) struct Before<'a>(pub(crate) &'a str, pub(crate) &'a (dyn Fn() + Sync));
+
+impl Progress for Before<'_> {
+    fn planned(&self, _: crate::TreeChange, path: &str) {
+        if path == self.0 {
+            self.1();
+        }
+    }
+}
+
 impl Progress for RecordedProgress {
     fn shows_total(&self) -> bool {
         true
@@ -920,7 +931,7 @@ async fn tree_round_trips_and_single_failures_do_not_stop_it() {
         .put_tree(&source, path("/d/t"), &options, &progress)
         .await
         .unwrap();
-    assert_eq!((again.files, again.failed), (0, 701));
+    assert_eq!((again.files, again.failures()), (0, 701));
     assert!(
         progress
             .failed

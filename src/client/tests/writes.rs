@@ -1,8 +1,7 @@
 //! Tests of the requests that uploads, appends, copies and batches take, and of their retries.
 
-use super::{bytes, cat, path, put};
+use super::{Before, bytes, cat, path, put};
 use crate::Input;
-use crate::local::{LocalWalk, Walked};
 use crate::testing::{CHUNK, INLINE, TestCluster};
 use crate::upload::source::UploadSource;
 use crate::upload::write::writer::Writer;
@@ -302,28 +301,23 @@ async fn entries_that_changed_since_the_walk_fail_alone() {
     for name in ["gone", "grown", "kept", "link", "stale"] {
         std::fs::write(dir.path().join(name), name).unwrap();
     }
-    let options = overwriting();
-    let entry = |walked| match walked {
-        Walked::Entry(entry) => (entry, Overwrite::IfAbsent),
-        other => panic!("{other:?}"),
-    };
-    let mut entries: Vec<_> = LocalWalk::new(dir.path(), path("/d"), &options.excludes, false)
-        .map(entry)
-        .collect();
-    let seen = put(&client, b"seen", "/d/stale", &options).await.unwrap();
-    put(&client, b"unseen", "/d/stale", &options).await.unwrap();
-    entries[5].1 = Overwrite::IfMatch(seen.etag);
-    for name in ["gone", "link"] {
-        std::fs::remove_file(dir.path().join(name)).unwrap();
-    }
-    std::os::unix::fs::symlink("kept", dir.path().join("link")).unwrap();
-    std::fs::write(dir.path().join("grown"), bytes(LARGE, 1)).unwrap();
-
-    let report = Writer::new(&client, &options, &NoProgress)
-        .put_entries(entries)
+    put(&client, b"unseen", "/d/stale", &overwriting())
         .await
         .unwrap();
-    assert_eq!((report.files, report.failed), (2, 3));
+    let change = || {
+        for name in ["gone", "link"] {
+            std::fs::remove_file(dir.path().join(name)).unwrap();
+        }
+        std::os::unix::fs::symlink("kept", dir.path().join("link")).unwrap();
+        std::fs::write(dir.path().join("grown"), bytes(LARGE, 1)).unwrap();
+    };
+    let progress = Before("gone", &change);
+    let options = PutOptions::default();
+    let put = client
+        .files()
+        .put_tree(dir.path(), path("/d"), &options, &progress);
+    let report = put.await.unwrap();
+    assert_eq!((report.files, report.failures()), (2, 3));
     assert_eq!(node.state().shard.names("/d"), ["grown", "kept", "stale"]);
     assert_eq!(content(&client, "/d/stale").await, b"unseen");
     assert!(content(&client, "/d/grown").await == bytes(LARGE, 1));

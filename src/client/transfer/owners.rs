@@ -7,7 +7,7 @@ use dfs_proto::Accounts;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-/// Matches users and groups by name. An id without a match keeps its number.
+/// Matches users and groups by name. An id without a name keeps its number.
 pub(crate) struct OwnerMap {
     users: IdMap<Uid>,
     groups: IdMap<Gid>,
@@ -60,7 +60,8 @@ impl OwnerMap {
         })
     }
 
-    /// Fails if an id has no match, and its number would give an entry to another account. The
+    /// Fails if an id has a name that the target lacks, because a later account there could get its
+    /// number. Fails too if it has no name, and its number is an account's in the target. The
     /// number 0 is exempt: it is the first administrator's in every cluster.
     pub(crate) fn check(&self, uid: Uid, gid: Gid) -> Result<()> {
         if uid != Uid(0) {
@@ -90,14 +91,19 @@ impl<I: Ord + Copy + Display> IdMap<I> {
     }
 
     fn check(&self, id: I, noun: &str) -> Result<()> {
-        let (None, Some(other)) = (self.find(id), self.target_names.get(&id)) else {
-            return Ok(());
-        };
-        let why =
-            format!("the target cluster lacks its {noun}, and the id {id} is {other}'s there");
-        Err(Error::failed(why).hint(match self.source_names.get(&id) {
-            Some(name) => format!("run `dfs {noun} create {name}` in the target cluster"),
-            None => format!("give it a {noun} that both clusters have"),
-        }))
+        match (self.source_names.get(&id), self.target_names.get(&id)) {
+            (Some(name), _) if self.find(id).is_none() => {
+                let why = format!("the target cluster has no {noun} {name}");
+                let hint = format!("run `dfs {noun} create {name}` in the target cluster");
+                Err(Error::failed(why).hint(hint))
+            }
+            (None, Some(other)) => {
+                let why = format!(
+                    "its {noun} has no name, and the id {id} is {other}'s in the target cluster"
+                );
+                Err(Error::failed(why).hint(format!("give it a {noun} that both clusters have")))
+            }
+            _ => Ok(()),
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Progress callbacks for transfers. The command line implements them with progress bars.
 
-use crate::transfer::report::{GetReport, PutReport, TreeReport};
+use crate::transfer::report::{GetReport, PutReport, TreeChange, TreeReport};
 use dfs_core::error::Error;
 
 /// Receives the progress of a transfer. The methods are called often, from the transfer's task, and
@@ -15,13 +15,15 @@ pub trait Progress: Send + Sync {
     fn expect(&self, _files: u64, _bytes: u64) {}
     /// Adds bytes of content that were sent, fetched, or found to be present already.
     fn advance(&self, _bytes: u64) {}
+    /// Announces a change of a tree before it is made. `path` is below the root, which itself is `.`.
+    fn planned(&self, _change: TreeChange, _path: &str) {}
     /// Reports that one file was committed.
     fn put(&self, _report: &PutReport) {}
     /// Reports that one file was downloaded completely.
     fn got(&self, _report: &GetReport) {}
     /// Reports that one item of a tree failed; the transfer continues. The error names the path.
     fn failed(&self, _error: &Error) {}
-    /// Reports what the upload of a tree has stored, before it fails because of a quota.
+    /// Reports what the copy of a tree has done, before it fails because its target is full.
     fn stopped(&self, _report: &TreeReport) {}
     /// Reports an informational event, such as a resumed download. The CLI prints it to stderr with
     /// `-v`.

@@ -1,5 +1,6 @@
 //! The results of uploads, downloads and tree transfers.
 
+use dfs_core::error::{Code, Error};
 use dfs_core::types::{ChunkHash, DfsPath, ETag, Kind, Special};
 use std::ops::AddAssign;
 use std::path::PathBuf;
@@ -65,34 +66,89 @@ impl GetReport {
     }
 }
 
-/// The result of a tree transfer. Each failure that it counts was passed to [`Progress::failed`].
+/// The result of copying a tree; of a dry run, what it would be. Each conflict and failure that it
+/// counts was passed to [`Progress::failed`].
 ///
 /// [`Progress::failed`]: crate::transfer::progress::Progress::failed
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TreeReport {
-    /// Directories that were created or already existed, including the root.
+    /// Directories of the source that were visited and that the target has now, including the root.
     pub dirs: u64,
-    /// Regular files that succeeded.
+    /// The same for regular files.
     pub files: u64,
-    /// Symbolic links that succeeded.
+    /// The same for symbolic links.
     pub symlinks: u64,
-    /// FIFOs, sockets and devices that succeeded.
+    /// The same for FIFOs, sockets and devices.
     pub special_files: u64,
-    /// Total size in bytes of the regular files that succeeded.
+    /// Total size in bytes of those regular files.
     pub bytes: u64,
-    /// Bytes sent or fetched.
+    /// Bytes of content that were sent or fetched. 0 in a dry run.
     pub transferred_bytes: u64,
     /// Bytes that were already at the destination.
     pub reused_bytes: u64,
-    /// Entries that failed.
-    pub failed: u64,
-    /// How many of the failures of an upload or a copy occurred because the target exists.
+    /// Files, links and special files that were written.
+    pub copied: u64,
+    /// Files, links and special files that needed no change.
+    pub unchanged: u64,
+    /// Entries, including directories, of which only attributes or settings were changed.
+    pub updated: u64,
+    /// Entries that were renamed. A directory counts once.
+    pub renamed: u64,
+    /// Entries that were removed, including directories.
+    pub deleted: u64,
+    /// Directories that were created.
+    pub created_dirs: u64,
+    /// Entries that were left alone because the target has another, or has changed during the run.
+    pub conflicts: u64,
+    /// How many of the conflicts occurred because a file exists that may not be replaced.
     pub already_existing: u64,
+    /// Entries that failed for any other reason.
+    pub failed: u64,
     /// What the source has and the copy lacks.
     pub not_kept: NotKept,
 }
 
+/// A change of one entry of the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TreeChange {
+    /// A file, link or special file is written.
+    Copy,
+    /// A directory is created.
+    Mkdir,
+    /// Only attributes or settings change.
+    Update,
+    /// Another entry of the target gets this name.
+    Rename,
+    /// The entry is removed.
+    Delete,
+}
+
 impl TreeReport {
+    /// Returns the number of conflicts and failures.
+    pub fn failures(&self) -> u64 {
+        self.conflicts + self.failed
+    }
+
+    /// Counts a change that was made.
+    pub fn count_change(&mut self, change: TreeChange) {
+        match change {
+            TreeChange::Copy => self.copied += 1,
+            TreeChange::Mkdir => self.created_dirs += 1,
+            TreeChange::Update => self.updated += 1,
+            TreeChange::Rename => self.renamed += 1,
+            TreeChange::Delete => self.deleted += 1,
+        }
+    }
+
+    /// Counts an entry as a conflict or as failed.
+    pub fn count_failure(&mut self, error: &Error) {
+        match error.code {
+            Code::Conflict | Code::Exists => self.conflicts += 1,
+            _ => self.failed += 1,
+        }
+        self.already_existing += u64::from(error.code == Code::Exists);
+    }
+
     /// Counts an entry that succeeded. `size` matters only for a regular file.
     pub(crate) fn count(&mut self, kind: Kind, size: u64) {
         match kind {
@@ -137,7 +193,7 @@ pub struct NotKept {
     pub holes: u64,
     /// Directories that existed locally with another mode, and kept their own attributes.
     pub dir_attrs: u64,
-    /// Directories whose policy was left out, or was rejected in part by the target cluster.
+    /// Directories of which settings were left out, or were rejected by the target cluster.
     pub policies: u64,
     /// Names of a versioned tree that lost their version ids, old versions, delete markers or locks.
     pub histories: u64,

@@ -1,8 +1,7 @@
 //! Describes a tree whose content is stored outside the cluster, as in a backup. It can be written
-//! to a cluster (`sync/restore/`) or to a local directory (`download/restore.rs`).
+//! to a cluster or to a local directory (`tree/verbs/restore.rs`).
 
 use crate::transfer::settings::DirSettings;
-use crate::transfer::small_files::in_batches;
 use crate::transfer::version_attrs::{S3Attrs, VersionAttrs};
 use bytes::Bytes;
 use dfs_access::Acls;
@@ -13,9 +12,9 @@ use dfs_core::types::{
     Timestamp, Uid, Xattrs,
 };
 use dfs_proto::Accounts;
+use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream};
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::stream::BoxStream;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use std::fmt::Debug;
@@ -23,10 +22,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-/// A restore reads no further entry while its files have this many parts, at 48 bytes each.
-const HELD_PARTS_MAX: usize = 1 << 18;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// A tree to restore.
 pub struct RestoreTree<'a> {
@@ -64,6 +60,8 @@ pub struct RestoreEntry {
     pub xattrs: Xattrs,
     /// With the ids of the source.
     pub acls: Acls,
+    /// What the names of one file have in common; `None` unless it has hard links.
+    pub link: Option<u64>,
     /// What the entry is and holds.
     pub content: RestoreContent,
     /// What S3 shows of a file.
@@ -131,6 +129,8 @@ pub struct RestoreOptions {
     pub archive: bool,
     /// Replaces files that differ, but never a directory.
     pub overwrite: bool,
+    /// Only announces and counts the changes.
+    pub dry_run: bool,
     /// Maximum bytes in flight; one part is always allowed.
     pub window_bytes: u64,
     /// Maximum bytes of content per second. `None`: no limit.
@@ -140,11 +140,9 @@ pub struct RestoreOptions {
 }
 
 impl RestoreEntry {
-    /// Returns its path in a copy of the tree at `root`.
-    pub(crate) fn path_below(&self, root: &DfsPath) -> Result<DfsPath> {
-        self.path
-            .names()
-            .try_fold(root.clone(), |dir, name| dir.join(&name))
+    /// Returns the number of parts that it holds.
+    pub(crate) fn parts(&self) -> usize {
+        self.file().map_or(0, |file| file.parts.len())
     }
 
     pub(crate) fn kind(&self) -> Kind {
@@ -327,112 +325,7 @@ pub(crate) async fn read_contents(
     contents
 }
 
-/// Divides files into jobs: batches of small ones, and each large one alone. `T` is their target.
-pub(crate) fn in_jobs<T>(
-    files: Vec<(RestoreEntry, T)>,
-    small_bytes_max: u64,
-) -> Vec<Vec<(RestoreEntry, T)>> {
-    let is_large = |(entry, _): &(RestoreEntry, T)| entry.large_file(small_bytes_max).is_some();
-    let (large, small): (Vec<_>, Vec<_>) = files.into_iter().partition(is_large);
-    let mut jobs = in_batches(small, |(entry, _)| entry.size());
-    jobs.extend(large.into_iter().map(|file| vec![file]));
-    jobs
-}
-
-/// Reads entries in batches of up to `batch_len`, turns each batch into jobs with `plan`, and runs
-/// up to `jobs` calls of `write` at a time.
-///
-/// It holds fewer than twice [`HELD_PARTS_MAX`] parts, plus those of one file. A small hostile
-/// repository can describe any number of files with millions of parts each.
-pub(crate) fn run_jobs<'a, J: Send + 'a>(
-    entries: BoxStream<'a, Result<RestoreEntry>>,
-    batch_len: usize,
-    jobs: usize,
-    plan: impl Fn(Vec<Result<RestoreEntry>>) -> BoxFuture<'a, Result<Vec<J>>> + Copy + Send + 'a,
-    write: impl Fn(J) -> BoxFuture<'a, Result<()>> + Send + 'a,
-) -> BoxFuture<'a, Result<()>> {
-    let budget = Arc::new(Semaphore::new(HELD_PARTS_MAX));
-    let planned = stream::try_unfold(entries.fuse(), move |mut entries| {
-        let budget = budget.clone();
-        let next: BoxFuture<'a, Result<_>> = Box::pin(async move {
-            drop(budget.acquire().await);
-            let mut batch = Vec::new();
-            let mut parts = 0;
-            while batch.len() < batch_len
-                && parts < HELD_PARTS_MAX
-                && let Some(entry) = entries.next().await
-            {
-                let file = entry.as_ref().ok().and_then(RestoreEntry::file);
-                parts += file.map_or(0, |file| file.parts.len());
-                batch.push(entry);
-            }
-            if batch.is_empty() {
-                return Ok(None);
-            }
-            let permits = parts.min(HELD_PARTS_MAX) as u32;
-            let held = Arc::new(budget.acquire_many_owned(permits).await);
-            let jobs = plan(batch).await?;
-            let jobs = Vec::from_iter(
-                jobs.into_iter()
-                    .map(|job| Ok::<_, Error>((job, held.clone()))),
-            );
-            Ok(Some((stream::iter(jobs), entries)))
-        });
-        next
-    });
-    planned
-        .try_flatten()
-        .try_for_each_concurrent(jobs.max(1), move |(job, held)| {
-            write(job).inspect(move |_| drop(held))
-        })
-        .boxed()
-}
-
 /// Returns the error for a target that is not a copy of its entry.
 pub(crate) fn differs_error() -> Error {
     Error::new(Code::Exists, "a different file exists").hint("use --overwrite to replace it")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::time::Duration;
-
-    #[tokio::test(start_paused = true)]
-    async fn files_with_many_parts_are_held_one_at_a_time() {
-        for (parts, expected) in [(1, 20), (HELD_PARTS_MAX, 1)] {
-            let part = RestorePart {
-                span: 0..1,
-                hash: ChunkHash::of(b"x"),
-            };
-            let file = Arc::new(RestoreFile {
-                parts: vec![part; parts],
-                ..RestoreFile::default()
-            });
-            let mut held = Vec::new();
-            let entries = stream::iter(0..20).map(|_| {
-                held.push(Arc::strong_count(&file));
-                Ok(RestoreEntry {
-                    path: DfsPath::root(),
-                    mode: 0,
-                    owner: (Uid(0), Gid(0)),
-                    mtime: Timestamp::default(),
-                    atime: None,
-                    xattrs: Xattrs::default(),
-                    acls: Acls::default(),
-                    content: RestoreContent::File(file.clone()),
-                    s3: S3Attrs::default(),
-                    history: None,
-                })
-            });
-            let plan = |batch: Vec<Result<RestoreEntry>>| async move { Ok(batch) }.boxed();
-            let write = |job: Result<RestoreEntry>| {
-                tokio::time::sleep(Duration::from_secs(1))
-                    .map(move |()| job.map(drop))
-                    .boxed()
-            };
-            run_jobs(entries.boxed(), 4, 32, plan, write).await.unwrap();
-            assert_eq!((held.len(), held.iter().max()), (20, Some(&expected)));
-        }
-    }
 }

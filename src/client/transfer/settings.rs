@@ -39,6 +39,18 @@ pub struct InheritedSettings {
     pub denied_as: Vec<String>,
 }
 
+impl DirSettings {
+    /// Takes from `other` the fields of the policy, the limits and the documents that are not set here.
+    pub(crate) fn add_missing(&mut self, other: DirSettings) {
+        self.policy = self.policy.or(&other.policy);
+        self.quota.bytes = self.quota.bytes.or(other.quota.bytes);
+        self.quota.entries = self.quota.entries.or(other.quota.entries);
+        for (kind, document) in other.documents {
+            self.documents.entry(kind).or_insert(document);
+        }
+    }
+}
+
 impl InheritedSettings {
     /// Adds what an ancestor with this name passes down to the directory at `key` below it.
     pub fn add_ancestor(&mut self, name: &str, own: &DirSettings, key: &str) {

@@ -31,7 +31,7 @@ pub(crate) struct CopiedAttrs {
 
 impl CopiedAttrs {
     /// Makes `changes` keep the `Last-Modified` of a regular file too, and give an existing copy its S3
-    /// ETag. Only for a copy that stands in for its source: lifecycle rules count from that time.
+    /// ETag. Only for a copy that replaces its source: lifecycle rules count from that time.
     pub(crate) fn keep_s3_attrs(&mut self, source: &S3Attrs) {
         self.changes.source = Some(Box::new(SourceAttrs {
             checksum: self.s3_checksum,
@@ -73,15 +73,41 @@ pub(crate) struct Fidelity {
 
 impl Fidelity {
     pub(crate) fn new(client: &Client, options: &PutOptions) -> Fidelity {
-        let uid = rustix::process::geteuid();
-        let gid = rustix::process::getegid();
-        client.rpc.with_hello(|hello| Fidelity {
-            archive: options.archive,
-            is_admin: hello.admin,
-            caller: (hello.user.0, hello.group.0),
-            local_user: (Uid(uid.as_raw()), Gid(gid.as_raw())),
+        Fidelity {
             mode: options.mode,
-        })
+            ..Fidelity::at(Some(client), options.archive)
+        }
+    }
+
+    /// Returns that of a client's user; for `None`, that of this process in a local directory.
+    pub(crate) fn at(client: Option<&Client>, archive: bool) -> Fidelity {
+        let uid = rustix::process::geteuid();
+        let local_user = (Uid(uid.as_raw()), Gid(rustix::process::getegid().as_raw()));
+        let (caller, is_admin) = match client {
+            Some(client) => client
+                .rpc
+                .with_hello(|it| ((it.user.0, it.group.0), it.admin)),
+            None => (local_user, uid.is_root()),
+        };
+        Fidelity {
+            archive,
+            is_admin,
+            caller,
+            local_user,
+            mode: None,
+        }
+    }
+
+    pub(crate) fn is_admin(&self) -> bool {
+        self.is_admin
+    }
+
+    pub(crate) fn caller(&self) -> Uid {
+        self.caller.0
+    }
+
+    pub(crate) fn group(&self) -> Gid {
+        self.caller.1
     }
 
     /// Returns the same for an entry whose group is one of the caller's supplementary groups.
@@ -207,12 +233,6 @@ impl Fidelity {
 pub(crate) fn local_xattrs(path: &Path) -> Result<Xattrs> {
     let is_link = true;
     LocalXattrs { path, is_link }.read()
-}
-
-/// Returns [`Acls::plain_mode`] of a local entry with this mode, without following a link.
-pub(crate) fn local_plain_mode(path: &Path, mode: u16) -> u16 {
-    let is_link = true;
-    LocalXattrs { path, is_link }.plain_mode(mode)
 }
 
 /// The extended attributes of a local entry.

@@ -153,6 +153,7 @@ pub(crate) struct SourceOpener<'a> {
     client: &'a Client,
     unopened: &'a [CopySource],
     opened: VecDeque<Result<OpenVersion>>,
+    level: ReadLevel,
 }
 
 impl<'a> SourceOpener<'a> {
@@ -161,16 +162,18 @@ impl<'a> SourceOpener<'a> {
             client,
             unopened: sources,
             opened: VecDeque::new(),
+            level: ReadLevel::Linearizable,
         }
+    }
+
+    pub(crate) fn at_level(self, level: ReadLevel) -> Self {
+        SourceOpener { level, ..self }
     }
 
     /// Returns the next source; call it once for each. The outer error is that of a whole request.
     pub(crate) async fn open_next(&mut self) -> Result<Result<OpenVersion>> {
         if self.opened.is_empty() {
-            let opening = self
-                .client
-                .files()
-                .open_some(self.unopened, ReadLevel::Linearizable);
+            let opening = self.client.files().open_some(self.unopened, self.level);
             self.opened = opening.await?.into();
             self.unopened = &self.unopened[self.opened.len()..];
         }

@@ -18,10 +18,9 @@
 //!
 //! # Modules
 //! From the top layer down:
-//! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
+//! - `copy`: copies, concatenations and restores, all by reference
 //! - `rename`: moves a file by a copy and a removal, where versioning forbids a rename
 //! - `history/`: restores the versions of one name; `compare`: whether a file is the copy of a restored one
-//! - `tree/`: many writes, and their directories
 //! - `write/`: one write of a command, under its operation id
 //! - `pipeline/`: stores and commits content; objects and file handles use it directly
 //! - `source/`: cuts bytes into parts
@@ -30,11 +29,9 @@
 pub(crate) mod attrs;
 pub(crate) mod compare;
 pub(crate) mod copy;
-mod copy_tree;
-mod history;
+pub(crate) mod history;
 pub(crate) mod options;
 pub(crate) mod pipeline;
 pub(crate) mod rename;
 pub(crate) mod source;
-pub(crate) mod tree;
 pub(crate) mod write;

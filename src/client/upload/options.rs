@@ -29,13 +29,15 @@ pub struct PutOptions {
     /// Permission bits of files. `None`: those of the source. If that has none, a new file gets
     /// 0644 and a new version keeps those of its predecessor.
     pub mode: Option<u16>,
-    /// Also keeps owners, set-id bits, extended attributes and special files, as far as the caller
+    /// Also keeps owners, set-id bits, extended attributes, special files and hard links, as far as the caller
     /// may set them. Default: false.
     pub archive: bool,
     /// Uploads what the symbolic links in a local tree point to. Default: false.
     pub follow_links: bool,
     /// The entries of a local tree to leave out. Default: none.
     pub excludes: Excludes,
+    /// Only announces and counts the changes of a tree. Default: false.
+    pub dry_run: bool,
     /// The operation id. Default: automatic.
     pub op: OpIds,
     /// The id under which the start of a tree is recorded if `op` is automatic. A later run with
@@ -61,6 +63,7 @@ impl Default for PutOptions {
             archive: false,
             follow_links: false,
             excludes: Excludes::default(),
+            dry_run: false,
             op: OpIds::Automatic,
             root_op: OpIds::Automatic,
             ack: Ack::default(),

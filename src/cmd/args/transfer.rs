@@ -13,7 +13,7 @@ const RATE_MIN: u64 = KIB;
 /// What `put` and `get` keep of a tree.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct TreeFlags {
-    /// Also keep owners, set-id bits, extended attributes and special files, where permitted
+    /// Also keep owners, set-id bits, extended attributes, special files and hard links, where permitted
     #[arg(short, long)]
     pub archive: bool,
     /// Copy what symbolic links point to, instead of the links

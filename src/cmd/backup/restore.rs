@@ -104,6 +104,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         window_bytes: cx.window_bytes(),
         bytes_per_second: args.rate.bwlimit,
         jobs: args.jobs.into(),
+        dry_run: args.dry_run,
     };
     if !args.dry_run {
         cx.interrupt_hint
@@ -160,7 +161,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             .write_local(Path::new(&args.target), into_dir, &bar)
             .await
     };
-    bar.finish()?;
+    bar.finish_tree(&args.target.to_string_lossy())?;
     warn_of_buckets(has_buckets.as_deref());
     let mut report = report?;
     keys::print_restored(&restored_keys);
@@ -220,11 +221,11 @@ async fn dry_run(
             accounts.extend(keys::planned(&planned));
         }
         source
-            .dry_run_in_cluster(&client, remote, into_dir, &bar)
+            .write_to_cluster(&client, remote, into_dir, &bar)
             .await
     } else {
         source
-            .dry_run_local(Path::new(&args.target), into_dir, &bar)
+            .write_local(Path::new(&args.target), into_dir, &bar)
             .await
     };
     bar.finish()?;

@@ -46,7 +46,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         .snapshots()
         .clone_to(&dir, &name, &target, &options, &bar)
         .await;
-    bar.finish()?;
+    bar.finish_tree(target.as_str())?;
     let report = report?;
     show_tree(cx, target.as_str(), &report)?;
     tree_outcome(&report)

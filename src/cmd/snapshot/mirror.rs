@@ -116,7 +116,7 @@ async fn run_once(args: &mut Args, cx: &Context, clients: &mut Option<[Client; 2
         .snapshots()
         .mirror(&from, target, &to, &options, &bar)
         .await;
-    bar.finish()?;
+    bar.finish_tree(to.as_str())?;
     let failure = match &run {
         Ok(run) => sync_outcome(&run.changes).err().map(|_| Code::Partial),
         Err(error) => Some(error.code),
@@ -133,7 +133,12 @@ async fn run_once(args: &mut Args, cx: &Context, clients: &mut Option<[Client; 2
             run.saved_as.as_ref(),
         )?;
         show_sync(cx, to.as_str(), &run.changes, args.dry_run)?;
-        show_snapshot(cx, "created", &to, run.snapshot.as_ref())?;
+        show_snapshot(
+            cx,
+            "created",
+            &to,
+            run.snapshot.as_ref().or(run.partial_snapshot.as_ref()),
+        )?;
     }
     sync_outcome(&run.changes)
 }

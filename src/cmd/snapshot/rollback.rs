@@ -57,7 +57,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         .snapshots()
         .rollback(&dir, &name, &options, &bar)
         .await;
-    bar.finish()?;
+    bar.finish_tree(dir.as_str())?;
     let report = report?;
     if cx.json() {
         cx.out.json(&RollbackJson::new(&report))?;

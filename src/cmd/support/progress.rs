@@ -4,7 +4,7 @@
 use crate::output::error::{Failure, print_note, report};
 use crate::support::context::Context;
 use crate::support::transfer;
-use dfs_client::{GetReport, Progress, PutReport, SyncChange, SyncProgress, TreeReport};
+use dfs_client::{GetReport, Progress, PutReport, TreeChange, TreeReport};
 use dfs_core::error::Error;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use parking_lot::Mutex;
@@ -21,6 +21,8 @@ pub struct Bar<'a> {
     show_each_file: bool,
     /// Print each change of a sync when it starts.
     show_changes: bool,
+    /// The summary is that of a sync.
+    counts_changes: bool,
     stopped: Mutex<Option<TreeReport>>,
     /// The first failed write to standard output, returned by `finish`.
     output_failure: Mutex<Option<Failure>>,
@@ -46,6 +48,7 @@ impl<'a> Bar<'a> {
             files_done: AtomicU64::new(0),
             show_each_file,
             show_changes: false,
+            counts_changes: false,
             stopped: Mutex::new(None),
             output_failure: Mutex::new(None),
         }
@@ -55,13 +58,23 @@ impl<'a> Bar<'a> {
     pub fn for_changes(cx: &'a Context, dry_run: bool) -> Self {
         Bar {
             show_changes: cx.verbose() || dry_run && !cx.json() && !cx.quiet(),
+            counts_changes: true,
             ..Bar::new(cx, false)
         }
     }
 
-    /// Returns what was stored of a tree that a quota has stopped.
-    pub fn stopped_tree(&self) -> Option<TreeReport> {
-        self.stopped.lock().clone()
+    /// Like [`finish`](Self::finish), after the copy of a tree to `target`. If that was full, prints
+    /// what the copy has done.
+    pub fn finish_tree(self, target: &str) -> Result<(), Failure> {
+        let stopped = self.stopped.lock().take();
+        let cx = self.cx;
+        let counts_changes = self.counts_changes;
+        self.finish()?;
+        match stopped {
+            Some(report) if counts_changes => transfer::show_sync(cx, target, &report, false),
+            Some(report) => transfer::show_tree(cx, target, &report),
+            None => Ok(()),
+        }
     }
 
     /// Clears the bar. Returns the first failed write to standard output, if any.
@@ -133,10 +146,8 @@ impl Progress for Bar<'_> {
             self.bar.suspend(|| print_note(text));
         }
     }
-}
 
-impl SyncProgress for Bar<'_> {
-    fn planned(&self, change: SyncChange, path: &str) {
+    fn planned(&self, change: TreeChange, path: &str) {
         let show = || transfer::show_change(self.cx, change, path);
         if self.show_changes
             && let Err(failure) = self.bar.suspend(show)

@@ -4,7 +4,7 @@
 use crate::output::error::{Failure, Outcome};
 use crate::output::text::{Count, Escaped};
 use crate::support::context::Context;
-use dfs_client::{GetReport, NotKept, PutReport, SyncChange, SyncReport, TreeReport};
+use dfs_client::{GetReport, NotKept, PutReport, TreeChange, TreeReport};
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
 use dfs_core::types::Kind;
@@ -76,14 +76,14 @@ pub fn show_tree(cx: &Context, target: &str, tree: &TreeReport) -> Outcome {
     let target = Escaped::new(target, cx.out.terminal);
     let reused = reused(tree.reused_bytes);
     let lost = lost(tree.not_kept);
-    let failed = failed(tree.failed);
+    let failed = failed(tree.failures());
     cx.out.line(format_args!(
         "{target}: {files}, {dirs}{others}, {size}, transferred {moved}{reused}{lost}{failed}"
     ))
 }
 
 /// Prints one change of a sync.
-pub fn show_change(cx: &Context, change: SyncChange, path: &str) -> Outcome {
+pub fn show_change(cx: &Context, change: TreeChange, path: &str) -> Outcome {
     let document = SyncChangeJson::new(change, path);
     if cx.json() {
         return cx.out.json(&document);
@@ -94,7 +94,7 @@ pub fn show_change(cx: &Context, change: SyncChange, path: &str) -> Outcome {
 }
 
 /// Prints the summary of a sync.
-pub fn show_sync(cx: &Context, target: &str, sync: &SyncReport, dry_run: bool) -> Outcome {
+pub fn show_sync(cx: &Context, target: &str, sync: &TreeReport, dry_run: bool) -> Outcome {
     if cx.json() {
         return cx.out.json(&SyncJson(sync));
     }
@@ -104,6 +104,7 @@ pub fn show_sync(cx: &Context, target: &str, sync: &SyncReport, dry_run: bool) -
     let others = [
         Count(sync.created_dirs, "new directory", "new directories"),
         Count(sync.updated, "updated", "updated"),
+        Count(sync.renamed, "renamed", "renamed"),
         Count(sync.deleted, "deleted", "deleted"),
         Count(sync.conflicts, "conflict", "conflicts"),
     ];
@@ -111,7 +112,7 @@ pub fn show_sync(cx: &Context, target: &str, sync: &SyncReport, dry_run: bool) -
     let sent = if dry_run {
         " (dry run)".to_owned()
     } else {
-        format!(", transferred {}", human_size(sync.sent_bytes))
+        format!(", transferred {}", human_size(sync.transferred_bytes))
     };
     let target = Escaped::new(target, cx.out.terminal);
     let copied = sync.copied;
@@ -121,6 +122,12 @@ pub fn show_sync(cx: &Context, target: &str, sync: &SyncReport, dry_run: bool) -
     cx.out.line(format_args!(
         "{target}: {copied} copied, {unchanged} unchanged{others}{sent}{lost}{failed}"
     ))
+}
+
+/// Ends the dry run of a `put`, `get` or `cp` of one source.
+pub fn show_dry_run(cx: &Context, target: &str, report: &TreeReport) -> Outcome {
+    show_sync(cx, target, report, true)?;
+    tree_outcome(report)
 }
 
 /// Prints the summary of a sync from S3.
@@ -150,8 +157,8 @@ pub fn show_import(cx: &Context, target: &str, import: &ImportReport, dry_run: b
 }
 
 /// Returns the result of a sync whose conflicts and failures have been reported.
-pub fn sync_outcome(report: &SyncReport) -> Outcome {
-    match report.conflicts + report.failed {
+pub fn sync_outcome(report: &TreeReport) -> Outcome {
+    match report.failures() {
         0 => Ok(()),
         _ => Err(Failure::Reported(Code::Partial)),
     }
@@ -160,7 +167,7 @@ pub fn sync_outcome(report: &SyncReport) -> Outcome {
 /// Returns the result of a command whose failed entries have been reported.
 pub fn tree_outcome(tree: &TreeReport) -> Outcome {
     let written = tree.files + tree.symlinks + tree.special_files;
-    match tree.failed {
+    match tree.failures() {
         0 => Ok(()),
         // Every target already exists: use the same exit status as for a single file.
         all if written == 0 && tree.already_existing == all => Err(Failure::Reported(Code::Exists)),

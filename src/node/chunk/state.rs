@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Chunks for which all nodes are asked at a time. It bounds the memory of a large cluster.
 const SEARCHED_CHUNKS_MAX: usize = 256;
-/// How long a node vouches for a loss that it has seen. By then the scans of its owners report it.
+/// How long a node remembers a loss that it has seen. By then the scans of its owners report it.
 const LOSS_KEPT_FOR: Duration = Duration::from_secs(600);
 
 impl Chunks {

@@ -29,6 +29,11 @@ fn run_with_options(
     let Some(options) = op.posix_options() else {
         return dispatch(batch, caller, op);
     };
+    if matches!(op, Op::Write(write) if write.attrs.restored_version().is_some()) {
+        // Its name may have only a delete marker, before and after.
+        posix::check_dir(batch, caller, op, options)?;
+        return dispatch(batch, caller, op);
+    }
     let caller = Caller {
         posix: Some(options),
         ..*caller

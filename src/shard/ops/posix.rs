@@ -44,6 +44,16 @@ pub(crate) fn check(
     }
 }
 
+/// Rejects unless the name of `op` is in the expected directory.
+pub(crate) fn check_dir(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &Op,
+    options: &PosixOptions,
+) -> StepResult<()> {
+    ensure_ids(batch, caller, address_of(op)?, options.dir, None)
+}
+
 /// Returns the effect to report if `op` will remove or replace one of several names of a file. A mount
 /// stops committing a file that has lost its last name, so it must know for certain.
 pub(crate) fn survivor(

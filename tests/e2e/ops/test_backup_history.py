@@ -190,7 +190,7 @@ def test_a_part_of_a_versioned_tree_is_backed_up_with_its_history(source):
     assert source.back_up()["old_versions"] == 1
     local = source.repository.parent / "local"
     result = source.cluster.dfs("backup", "restore", "-a", source.repository, "latest", local)
-    assert b"not kept: 1 version history" in result.stdout
+    assert b"1 version history" in result.stdout
     assert (local / "by-a-directory").read_bytes() == b"y"
 
 

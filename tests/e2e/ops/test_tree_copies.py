@@ -281,6 +281,9 @@ def test_all_bytes_arrive_and_each_setting_is_applied_or_named(verb, source, sit
         return
     kept = target.settings()
     lacking = {key for key, value in settings.items() if kept.get(key) != value}
+    if verb not in ("restore", "rollback", "mirror"):
+        # A plain copy takes these from where it goes.
+        lacking = {key for key in lacking if key[1] not in ("storage policy", "redundancy", "compression")}
     assert [key for key in lacking if not is_named(said, *key)] == [], said
     assert kept.keys() <= settings.keys()
     names = {name for _, name in lacking}

@@ -212,7 +212,7 @@ fn links_are_followed_within_the_cluster_and_loops_are_reported() {
     assert!(node.path("chain").is_symlink());
 
     let errors = node.dfs(&["get", "-rL", "/src", "out"]).fails(10);
-    assert_eq!(errors.matches("(a loop)").count(), 3, "{errors}");
+    assert_eq!(errors.matches("a loop").count(), 3, "{errors}");
     assert!(errors.contains("/src/local: cannot follow"), "{errors}");
     let files = ["absolute/f", "chain", "dir/f", "relative"];
     let files = files.map(|name| (name.into(), b"content".into()));

@@ -125,11 +125,13 @@ fn owners_are_matched_by_name_and_a_user_can_mirror() {
     );
     dfs(&a, &as_ann).fails(10);
     assert_eq!(dfs(&b, "cat /ann/m/d/text /ann/m/new").ok(), "texttext");
-    assert_eq!(mirror_snapshots(&b, "/ann/m").len(), 1);
+    assert_eq!(mirror_snapshots(&b, "/ann/m").len(), 2);
+    assert!(dfs(&b, "ls /ann/m/.snap").ok().contains("-partial"));
     script(&a, "chmod 555 /ann/d; rm /ann/new");
     script(&a, &as_ann);
     assert_eq!(dfs(&b, "cat /ann/m/d/text").ok(), "texttext");
     assert_eq!(dfs(&b, "ls /ann/m").ok(), "d/\n");
+    assert!(!dfs(&b, "ls /ann/m/.snap").ok().contains("-partial"));
 
     script(&a, "policy set / --keep-versions 77");
     script(

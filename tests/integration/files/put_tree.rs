@@ -176,7 +176,7 @@ fn bad_entries_fail_alone() {
         let summary = put_tree(&node, &[flags, &["t", "/t"]].concat(), 10);
         assert_eq!(
             (&summary["files"], &summary["failed"]),
-            (&json!(1), &json!(4))
+            (&json!(1), &json!(3))
         );
         assert_eq!(files(&node, "/t"), "/t/good\n/t/was-dir/f\n/t/was-file\n");
         assert_eq!(

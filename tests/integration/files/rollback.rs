@@ -5,8 +5,7 @@ use crate::files::handle::connect;
 use crate::support::{CommandResult, Node, bytes};
 use dfs_client::types::{DfsPath, Name, Precondition, ReadLevel, S3Checksum};
 use dfs_client::{
-    ApplyOptions, AttrChanges, Body, Client, Data, Op, OpIds, Progress, SyncChange, SyncProgress,
-    Target, Write,
+    ApplyOptions, AttrChanges, Body, Client, Data, Op, OpIds, Progress, Target, TreeChange, Write,
 };
 use rustix::fs::{CWD, FileType, Mode};
 use std::collections::BTreeMap;
@@ -22,10 +21,8 @@ pub const S3_ETAG: S3Checksum = S3Checksum {
 /// Calls a function just before the entry with this relative path is changed.
 pub struct Before<'a>(pub &'a str, pub &'a (dyn Fn() + Sync));
 
-impl Progress for Before<'_> {}
-
-impl SyncProgress for Before<'_> {
-    fn planned(&self, _: SyncChange, path: &str) {
+impl Progress for Before<'_> {
+    fn planned(&self, _: TreeChange, path: &str) {
         if path == self.0 {
             self.1();
         }
@@ -194,8 +191,9 @@ async fn every_kind_of_change_is_listed_and_undone() {
     let planned = dfs(&node, "--json snapshot rollback --dry-run /t one").json();
     let done = dfs(&node, "--json snapshot rollback /t one").json();
     for (count, expected) in [
-        ("copied", 5),
-        ("deleted", 4),
+        ("copied", 4),
+        ("renamed", 1),
+        ("deleted", 3),
         ("updated", 4),
         ("created_dirs", 2),
     ] {
@@ -221,10 +219,11 @@ async fn every_kind_of_change_is_listed_and_undone() {
     assert_eq!(state_of(&node, "/t"), changed);
 
     // These writes are in no snapshot, so the rollback must neither replace nor remove them.
+    script(&node, "put text /t/extra");
     let write = || {
         script(
             &node,
-            "append text /t/a-large; append text /t/deep/shard/file",
+            "append text /t/extra; append text /t/deep/shard/file",
         )
     };
     let race = Before("deep", &write);
@@ -235,6 +234,7 @@ async fn every_kind_of_change_is_listed_and_undone() {
         .unwrap();
     assert_eq!((raced.changes.conflicts, raced.changes.failed), (2, 0));
     assert!(dfs(&node, "cat /t/deep/shard/file").ok().ends_with("text"));
+    assert_eq!(dfs(&node, "cat /t/extra").ok(), "texttext");
 
     script(&node, "put text /t/nested/; snapshot create /t/nested own");
     let error = dfs(&node, "snapshot rollback /t one").fails(10);

@@ -4,8 +4,9 @@ use crate::files::get_tree::{describe, set_mode, set_mtime, source_tree};
 use crate::files::handle::connect;
 use crate::support::cluster::HEALTHY_WITHIN;
 use crate::support::{CommandResult, Node, bytes, until};
+use dfs_client::limits::BATCH_ITEMS_MAX;
 use dfs_client::types::DfsPath;
-use dfs_client::{Direction, Progress, SyncChange, SyncOptions, SyncProgress};
+use dfs_client::{Direction, Excludes, Progress, SyncOptions, TreeChange};
 use rustix::fs::{CWD, FileType, Mode, XattrFlags};
 use serde_json::Value;
 use std::ffi::OsStr;
@@ -247,15 +248,13 @@ fn bad_input_changes_nothing_else() {
 /// Calls a function between the decision about an entry and its change.
 struct Interfere<F>(F);
 
-impl<F: Fn(SyncChange, &str) + Send + Sync> Progress for Interfere<F> {}
-
-impl<F: Fn(SyncChange, &str) + Send + Sync> SyncProgress for Interfere<F> {
-    fn planned(&self, change: SyncChange, path: &str) {
+impl<F: Fn(TreeChange, &str) + Send + Sync> Progress for Interfere<F> {
+    fn planned(&self, change: TreeChange, path: &str) {
         self.0(change, path);
     }
 }
 
-async fn sync_with(node: &Node, direction: Direction, progress: &dyn SyncProgress) -> String {
+async fn sync_with(node: &Node, direction: Direction, progress: &dyn Progress) -> String {
     let local = node.path(if direction == Direction::Push {
         "src"
     } else {
@@ -264,6 +263,7 @@ async fn sync_with(node: &Node, direction: Direction, progress: &dyn SyncProgres
     let remote = DfsPath::parse("/t").unwrap();
     let options = SyncOptions {
         delete: true,
+        excludes: Excludes::parse(&["filler-*".into()]).unwrap(),
         ..SyncOptions::default()
     };
     let client = connect(node).await;
@@ -272,6 +272,19 @@ async fn sync_with(node: &Node, direction: Direction, progress: &dyn SyncProgres
         .sync(&local, &remote, direction, &options, progress)
         .await;
     counts(&serde_json::to_value(dfs_json::SyncJson(&report.unwrap())).unwrap())
+}
+
+/// Adds more excluded files than a sync reads ahead. It then lists `sub` only after it has removed `a`.
+fn add_filler(node: &Node, direction: Direction) {
+    let local = if direction == Direction::Push {
+        "src"
+    } else {
+        "dst"
+    };
+    for number in 0..5 * BATCH_ITEMS_MAX {
+        node.write(&format!("{local}/filler-{number}"), b"");
+    }
+    set_mtime(&node.path(local), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -321,31 +334,31 @@ async fn what_another_writer_changes_meanwhile_is_left_alone() {
 async fn a_source_that_vanishes_fails_alone_and_deletes_nothing() {
     for direction in [Direction::Push, Direction::Pull] {
         let node = Node::start();
-        node.write("src/dir/kept", b"x");
-        node.write("src/trigger", b"x");
+        node.write("src/sub/kept", b"x");
+        node.write("src/a", b"x");
         set_mtime(&node.path("src"), 1);
         mirror(&node, &[], "copied=2 created_dirs=2");
         node.write("src/file", b"x");
         node.write("src/other", b"x");
-        fs::remove_file(node.path("src/trigger")).unwrap();
+        fs::remove_file(node.path("src/a")).unwrap();
         set_mtime(&node.path("src"), 1);
         if direction == Direction::Pull {
             sync(&node, &["--delete"], "src", "dfs:/t").ok();
         }
-        // Removals come before copies and subdirectories.
+        add_filler(&node, direction);
         let interfere = Interfere(|_, path: &str| match direction {
-            _ if path != "trigger" => {}
+            _ if path != "a" => {}
             Direction::Push => {
-                fs::remove_dir_all(node.path("src/dir")).unwrap();
+                fs::remove_dir_all(node.path("src/sub")).unwrap();
                 fs::remove_file(node.path("src/file")).unwrap();
             }
-            Direction::Pull => drop(node.dfs(&["rm", "-r", "/t/dir", "/t/file"]).ok()),
+            Direction::Pull => drop(node.dfs(&["rm", "-r", "/t/sub", "/t/file"]).ok()),
         });
         let summary = sync_with(&node, direction, &interfere).await;
         assert_eq!(summary, "copied=1 deleted=1 failed=2", "{direction:?}");
         match direction {
-            Direction::Push => drop(etag(&node, "/t/dir/kept")),
-            Direction::Pull => assert!(node.path("dst/dir/kept").exists()),
+            Direction::Push => drop(etag(&node, "/t/sub/kept")),
+            Direction::Pull => assert!(node.path("dst/sub/kept").exists()),
         }
     }
 }
@@ -362,7 +375,7 @@ async fn a_link_that_replaces_a_directory_of_the_source_is_not_followed() {
         }
     });
     let summary = sync_with(&node, Direction::Push, &interfere).await;
-    assert_eq!(summary, "created_dirs=2 conflicts=2");
+    assert_eq!(summary, "created_dirs=2 conflicts=1");
     assert_eq!(node.dfs(&["ls", "/t/dir"]).ok(), "");
 }
 
@@ -370,16 +383,16 @@ async fn a_link_that_replaces_a_directory_of_the_source_is_not_followed() {
 async fn what_is_written_before_its_directory_is_listed_is_left_alone() {
     for direction in [Direction::Push, Direction::Pull] {
         let node = Node::start();
-        node.write("src/dir/changed", b"before");
-        node.write("src/trigger", b"x");
+        node.write("src/sub/changed", b"before");
+        node.write("src/a", b"x");
         mirror(&node, &[], "copied=2 created_dirs=2");
-        fs::remove_file(node.path("src/trigger")).unwrap();
+        fs::remove_file(node.path("src/a")).unwrap();
         if direction == Direction::Pull {
             sync(&node, &["--delete"], "src", "dfs:/t").ok();
         }
-        // Removals come before subdirectories.
+        add_filler(&node, direction);
         let interfere = Interfere(|_, path: &str| {
-            if path != "trigger" {
+            if path != "a" {
                 return;
             }
             // File times come from a clock that lags, and the sync rounds its start to milliseconds.
@@ -389,7 +402,7 @@ async fn what_is_written_before_its_directory_is_listed_is_left_alone() {
                 let probe = fs::metadata(node.write("clock", b"x")).unwrap();
                 probe.modified().unwrap() > began
             });
-            for name in ["dir/changed", "dir/new"] {
+            for name in ["sub/changed", "sub/new"] {
                 let put = ["put", "--overwrite", "-", &format!("/t/{name}")];
                 match direction {
                     Direction::Push => drop(node.dfs_with(&put, b"by another").ok()),

@@ -48,7 +48,8 @@ async fn a_prune_keeps_old_versions_and_verify_names_their_loss() {
 #[test]
 fn only_a_directory_may_repeat_the_name_of_a_marker() {
     let marker = &numbered(empty(Kind::DeleteMarker), 1);
-    let (dir, file) = (&empty(Kind::Dir), &empty(Kind::File));
+    let dir = &empty(Kind::Dir);
+    let file = &empty(Kind::File);
     let is_valid = |all: &[&BackupEntry]| decode_entries(&lines(all), &mut String::new()).is_ok();
     assert!(is_valid(&[marker, dir]));
     assert!(!is_valid(&[dir, marker]));

@@ -2,12 +2,14 @@
 //! finished file, and the cluster recognises the chunks of an unfinished one.
 
 use crate::admin::rewrite::plan::RewritePlanner;
+use crate::api::error::is_concurrent_change;
 use crate::api::error::{is_transient, lacks_permission};
 use crate::client::Files;
 use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
 use crate::rpc::change::ChangeRequest;
-use crate::snapshot::diff::ApplyOptions;
-use crate::sync::{SyncChange, SyncProgress, is_concurrent_change};
+use crate::transfer::progress::Progress;
+use crate::transfer::report::TreeChange;
+use crate::tree::verbs::ApplyOptions;
 use crate::upload::options::PutOptions;
 use crate::upload::pipeline::compose::Composer;
 use crate::upload::pipeline::store::StoreOptions;
@@ -59,7 +61,7 @@ pub struct RewriteReport {
 struct TreeRewrite<'a> {
     uploader: Uploader,
     options: &'a RewriteOptions,
-    progress: &'a dyn SyncProgress,
+    progress: &'a dyn Progress,
     report: Mutex<RewriteReport>,
 }
 
@@ -75,7 +77,7 @@ impl<'a> Files<'a> {
         self,
         path: &'a DfsPath,
         options: &'a RewriteOptions,
-        progress: &'a dyn SyncProgress,
+        progress: &'a dyn Progress,
     ) -> BoxFuture<'a, Result<RewriteReport>> {
         Box::pin(async move {
             path.ensure_live()?;
@@ -189,7 +191,7 @@ impl TreeRewrite<'_> {
         self.ensure_permitted(file, &settings)?;
         let old_versions = self.count_old_versions(&source).await?;
         let bytes: u64 = spans.iter().map(|span| span.end - span.start).sum();
-        self.progress.planned(SyncChange::Update, path.as_str());
+        self.progress.planned(TreeChange::Update, path.as_str());
         if self.options.apply.dry_run {
             self.progress.advance(bytes);
         } else {

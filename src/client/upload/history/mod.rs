@@ -16,11 +16,23 @@ use crate::transfer::report::HistoryReport;
 use crate::transfer::restore::{PartStore, RestoreEntry};
 use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, Versioning};
+use dfs_core::types::{DfsPath, FileId, Versioning};
 use futures::future::BoxFuture;
 use name::NameRestore;
 use std::sync::Arc;
 use version::VersionWriter;
+
+/// What the restore of a name may do.
+#[derive(Clone, Copy)]
+pub(crate) struct HistoryOptions {
+    /// It may give the name another latest version.
+    pub(crate) overwrite: bool,
+    pub(crate) dry_run: bool,
+    /// Versions get their public ACLs. Those would reach through a closed directory.
+    pub(crate) may_publish: bool,
+    /// The directory that must hold the name; `None`: any.
+    pub(crate) dir: Option<FileId>,
+}
 
 impl Writer<'_> {
     /// Restores `entry` as `path`, with its history, and advances the progress by its size. The entry
@@ -39,8 +51,7 @@ impl Writer<'_> {
         entry: &'s RestoreEntry,
         store: &'s Arc<dyn PartStore>,
         owners: &'s OwnerMap,
-        overwrite: bool,
-        dry_run: bool,
+        options: HistoryOptions,
     ) -> BoxFuture<'s, Result<HistoryReport>> {
         Box::pin(async move {
             let restore = async {
@@ -50,11 +61,15 @@ impl Writer<'_> {
                     copied_depth: entry.path.depth(),
                     store,
                     owners,
-                    versioning: self.versioning_at(path, dry_run).await?,
-                    dry_run,
+                    versioning: self.versioning_at(path, options.dry_run).await?,
+                    dry_run: options.dry_run,
+                    may_publish: options.may_publish,
+                    dir: options.dir,
                     report: HistoryReport::default(),
                 };
-                NameRestore::new(versions, overwrite).run(entry).await
+                NameRestore::new(versions, options.overwrite)
+                    .run(entry)
+                    .await
             };
             let mut report = restore.await.map_err(|error| error.at(path))?;
             report.not_kept.histories = report.not_kept.histories.min(1);

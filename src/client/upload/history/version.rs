@@ -37,6 +37,8 @@ pub(super) struct VersionWriter<'a> {
     /// `None`: only the current version can be restored.
     pub(super) versioning: Option<Versioning>,
     pub(super) dry_run: bool,
+    pub(super) may_publish: bool,
+    pub(super) dir: Option<FileId>,
     pub(super) report: HistoryReport,
 }
 
@@ -306,7 +308,9 @@ impl VersionWriter<'_> {
             return Ok(());
         }
         let copy = (copy, present.map(|it| it.acl));
-        let wanted = entry.s3.public.as_deref();
+        let mut wanted = entry.s3.public.as_deref();
+        let is_withheld = wanted.take_if(|_| !self.may_publish).is_some();
+        self.report.not_kept.public_acls += u64::from(is_withheld);
         let owners = Some(self.owners);
         let copied =
             self.writer
@@ -351,6 +355,7 @@ impl VersionWriter<'_> {
         let not_kept = attrs.not_kept;
         let target = WriteTarget {
             attrs,
+            dir: self.dir,
             ..WriteTarget::new(self.path, Placement::Replace(Overwrite::IfAbsent))
         };
         let writer = self.writer;

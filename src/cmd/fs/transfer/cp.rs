@@ -9,9 +9,9 @@ use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
 use crate::support::operands::expand::expand_sources;
 use crate::support::operands::items::{Items, parse_paths, with_op_markers};
-use crate::support::operands::remote::{make_dir, plan_for, probe, write_or_replay};
+use crate::support::operands::remote::{ensure_parent, make_dir, plan_for, probe, write_or_replay};
 use crate::support::progress::Bar;
-use crate::support::transfer::{show_put, show_tree, tree_outcome};
+use crate::support::transfer::{show_dry_run, show_put, show_tree, tree_outcome};
 use dfs_client::{Client, NotKept, PutOptions};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind, ReadLevel};
@@ -40,11 +40,14 @@ pub struct Args {
     /// Copy directories and their contents
     #[arg(short, long)]
     recursive: bool,
-    /// Also keep modification times, owners, set-id bits, S3 ETags and special files, where permitted
+    /// Also keep modification times, owners, set-id bits, S3 ETags, special files and hard links, where permitted
     #[arg(short, long)]
     archive: bool,
     #[command(flatten)]
     condition: ConditionFlags,
+    /// Print the changes, but make none
+    #[arg(short = 'n', long, conflicts_with_all = ["if_match", "op_id"])]
+    dry_run: bool,
     #[command(flatten)]
     op: OpFlag,
     /// Remote source paths or quoted patterns, followed by the destination
@@ -56,7 +59,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (froms, typed) = operands::split(args.paths.clone(), "DST")?;
     let froms = parse_paths(&froms)?;
     let to = DfsPath::parse(&typed)?;
-    let root = if args.recursive {
+    let root = if args.recursive && !args.dry_run {
         cx.resumable_op(&args.op)
     } else {
         args.op.clone()
@@ -67,9 +70,18 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let mut options = PutOptions {
         overwrite: args.condition.overwrite(count)?,
         archive: args.archive,
+        dry_run: args.dry_run,
         ..PutOptions::default()
     };
     let (sources, plan) = prepare(&client, &args, &froms, &typed, &to).await?;
+    if args.dry_run {
+        ensure_parent(&client, &to).await?;
+        let mut items = Items::new(count, cx);
+        for ((from, source), to) in froms.iter().zip(&sources).zip(&plan.paths) {
+            items.record(dry_run(cx, &client, (from, source), to, &options).await)?;
+        }
+        return items.finish();
+    }
     if let ([from], false) = (&froms[..], sources[0].is_dir) {
         options.root_op = root.single();
         let copy = async |path: &DfsPath| copy_file(cx, &client, from, path, &options).await;
@@ -109,10 +121,33 @@ async fn prepare(
     let plan = |found| targets::remote(Target { typed, found }, to, &sources);
     let ids = args.op.single();
     let plan = plan_for(client, &ids, to, found, plan).await?;
-    if plan.make_dir && stats.iter().any(Result::is_ok) {
+    if plan.make_dir && !args.dry_run && stats.iter().any(Result::is_ok) {
         make_dir(client, &ids, to, false).await?;
     }
     Ok((sources, plan))
+}
+
+async fn dry_run(
+    cx: &Context,
+    client: &Client,
+    (from, source): (&DfsPath, &SourceOperand),
+    to: &DfsPath,
+    options: &PutOptions,
+) -> Outcome {
+    if !source.is_dir
+        && client
+            .fs()
+            .stat(from, ReadLevel::Linearizable)
+            .await?
+            .kind()
+            == Kind::Dir
+    {
+        return Err(hint(Reason::IsDir.at(from), from).into());
+    }
+    let bar = Bar::for_changes(cx, true);
+    let report = client.files().copy_tree(from, to, options, &bar).await;
+    bar.finish()?;
+    show_dry_run(cx, to.as_str(), &report?)
 }
 
 async fn copy_file(
@@ -139,7 +174,7 @@ async fn copy_tree(
 ) -> Outcome {
     let bar = Bar::new(cx, true);
     let tree = client.files().copy_tree(from, to, options, &bar).await;
-    bar.finish()?;
+    bar.finish_tree(to.as_str())?;
     let tree = tree.map_err(|error| cx.with_resume_hint(error))?;
     if cx.json() || is_worth_a_line(cx, tree.not_kept) {
         show_tree(cx, to.as_str(), &tree)?;

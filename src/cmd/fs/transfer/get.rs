@@ -11,7 +11,7 @@ use crate::support::operands::expand::{expand_all, first_to_read};
 use crate::support::operands::items::Items;
 use crate::support::operands::past::AtFlag;
 use crate::support::progress::Bar;
-use crate::support::transfer::{show_get, show_tree, tree_outcome};
+use crate::support::transfer::{show_dry_run, show_get, show_tree, tree_outcome};
 use dfs_client::location::{local_path, remote_path};
 use dfs_client::names;
 use dfs_client::{Client, FirstRead, GetOptions};
@@ -59,6 +59,9 @@ pub struct Args {
     /// Replace existing local files and links
     #[arg(long, alias = "force", short_alias = 'f')]
     overwrite: bool,
+    /// Print the changes, but make none
+    #[arg(short = 'n', long, conflicts_with_all = ["version", "range"])]
+    dry_run: bool,
     #[command(flatten)]
     rate: RateFlag,
     #[command(flatten)]
@@ -91,6 +94,10 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     let paths = past.resolve(cx, &client, paths).await?;
     let paths = expand_all(cx, &client, &paths, options.level).await?;
     if local == Path::new("-") {
+        if args.dry_run {
+            let error = Error::usage("a dry run cannot compare with standard output");
+            return Err(error.hint("give a path as LOCAL").into());
+        }
         return cat::write_all_files(cx, &client, &paths, &options).await;
     }
     let mut sources = Vec::new();
@@ -113,7 +120,7 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     let typed = &local.to_string_lossy();
     let found = probe(&local)?;
     let plan = targets::local(Target { typed, found }, &local, &sources)?;
-    if plan.make_dir {
+    if plan.make_dir && !args.dry_run {
         // A mistyped source must not leave a directory behind.
         match options.version {
             // The name may be a removed one.
@@ -123,10 +130,17 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
         let made = std::fs::create_dir_all(&local);
         made.map_err(|e| Error::io("make the directory", &local, &e))?;
     }
+    let parent = local.parent().filter(|it| !it.as_os_str().is_empty());
+    if let Some(parent) = parent.filter(|_| args.dry_run && !plan.make_dir) {
+        let found = parent.metadata();
+        found.map_err(|e| Error::io("open the directory", parent, &e))?;
+    }
     let mut items = Items::new(paths.len(), cx);
     for ((path, source), local) in paths.iter().zip(sources).zip(&plan.paths) {
         past.name_in_json(cx, path)?;
-        items.record(if source.is_dir {
+        items.record(if args.dry_run {
+            dry_run(cx, &client, (path, source.is_dir), local, &options).await
+        } else if source.is_dir {
             get_tree(cx, &client, path, first_root.take(), local, &options).await
         } else {
             get_file(cx, &client, path, local, &options).await
@@ -153,10 +167,30 @@ async fn get_tree(
         }
         None => client.files().get_tree(path, local, options, &bar).await,
     };
-    bar.finish()?;
+    bar.finish_tree(&local.display().to_string())?;
     let tree = tree?;
     show_tree(cx, &local.display().to_string(), &tree)?;
     tree_outcome(&tree)
+}
+
+async fn dry_run(
+    cx: &Context,
+    client: &Client,
+    (path, is_tree): (&DfsPath, bool),
+    local: &Path,
+    options: &GetOptions,
+) -> Outcome {
+    let root = look_up(client, path, options).await?;
+    if !is_tree && root.1.kind() == Kind::Dir {
+        return Err(hint(Reason::IsDir.at(path)).into());
+    }
+    let bar = Bar::for_changes(cx, true);
+    let report = client
+        .files()
+        .get_found_tree(root, local, options, &bar)
+        .await;
+    bar.finish()?;
+    show_dry_run(cx, &local.display().to_string(), &report?)
 }
 
 async fn get_file(
@@ -201,6 +235,7 @@ fn options(args: &Args, cx: &Context) -> Result<GetOptions> {
         version: args.content.version,
         range: args.content.half_open(),
         force: args.overwrite,
+        dry_run: args.dry_run,
         archive: args.tree.archive,
         follow_links: args.tree.dereference,
         excludes: args.tree.excludes()?,

@@ -8,9 +8,11 @@ use crate::args::transfer::{AckFlag, ConditionFlags, RateFlag, TreeFlags};
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::{Context, lock_tokens};
 use crate::support::operands::items::{Items, with_op_markers};
-use crate::support::operands::remote::{guess, make_dir, plan_for, probe, write_or_replay};
+use crate::support::operands::remote::{
+    ensure_parent, guess, make_dir, plan_for, probe, write_or_replay,
+};
 use crate::support::progress::Bar;
-use crate::support::transfer::{show_put, show_tree, tree_outcome};
+use crate::support::transfer::{show_dry_run, show_put, show_tree, tree_outcome};
 use dfs_client::location::{local_path, without_scheme};
 use dfs_client::names;
 use dfs_client::{Client, FirstRead, Input, PutOptions};
@@ -39,7 +41,8 @@ tar -cz src | dfs put --bwlimit 5MiB - /src.tar.gz";
 /// REMOTE if that is a directory. An existing file is replaced only with --overwrite or --if-match.
 ///
 /// Modes, modification times and holes are kept, and with -r also symbolic links and empty
-/// directories. Hard links become separate files that share their content. The summary counts what
+/// directories. With -a, so are the hard links within a directory; others become separate files
+/// that share their content. The summary counts what
 /// was not kept.
 ///
 /// To resume an interrupted upload, run the same command again, on any machine; for a directory, add
@@ -58,6 +61,9 @@ pub struct Args {
     parents: bool,
     #[command(flatten)]
     condition: ConditionFlags,
+    /// Print the changes, but make none
+    #[arg(short = 'n', long, conflicts_with_all = ["if_match", "op_id"])]
+    dry_run: bool,
     #[command(flatten)]
     ack: AckFlag,
     /// Number of files to upload in parallel with -r
@@ -89,6 +95,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
     // A wrong guess takes a second write, which a stream or a supplied id does not allow.
     let may_guess = !args.recursive
+        && !args.dry_run
         && !args.parents
         && args.op.op_id.is_none()
         && matches!(&locals[..], [(local, _)] if local != Path::new("-") && local.is_file());
@@ -101,6 +108,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         return Ok(());
     }
     let found = probe(&client, &to).await?;
+    if args.dry_run {
+        let plan = plan(found)?;
+        if !args.parents {
+            ensure_parent(&client, &to).await.map_err(hint)?;
+        }
+        return dry_run(cx, &client, &locals, &plan.paths, options).await;
+    }
     let ids = args.op.single();
     let plan = plan_for(&client, &ids, &to, found, plan).await?;
     if let Some(dir) = plan.paths[0]
@@ -177,6 +191,34 @@ async fn put_by_guess(
     show_put(cx, &file.map_err(hint)?, !cx.quiet()).map(|()| true)
 }
 
+async fn dry_run(
+    cx: &Context,
+    client: &Client,
+    locals: &[(PathBuf, Result<LocalKind>)],
+    targets: &[DfsPath],
+    mut options: PutOptions,
+) -> Outcome {
+    let follows_links = options.follow_links;
+    let mut items = Items::new(locals.len(), cx);
+    for ((local, kind), to) in locals.iter().zip(targets) {
+        let is_content = matches!(kind, Ok(LocalKind::Content));
+        options.follow_links = follows_links || is_content;
+        let run = async {
+            kind.as_ref().map_err(Clone::clone)?;
+            if is_content && !local.is_file() {
+                let error = Error::usage("a dry run cannot read a stream");
+                return Err(error.at(local.display()).hint("name a file").into());
+            }
+            let bar = Bar::for_changes(cx, true);
+            let report = client.files().put_tree(local, to, &options, &bar).await;
+            bar.finish()?;
+            show_dry_run(cx, to.as_str(), &report?)
+        };
+        items.record(run.await)?;
+    }
+    items.finish()
+}
+
 async fn put_file(
     cx: &Context,
     client: &Client,
@@ -208,11 +250,7 @@ async fn put_tree(
 ) -> Outcome {
     let bar = Bar::new(cx, true);
     let tree = client.files().put_tree(local, to, options, &bar).await;
-    let stopped = bar.stopped_tree();
-    bar.finish()?;
-    if let Some(stored) = stopped {
-        show_tree(cx, to.as_str(), &stored)?;
-    }
+    bar.finish_tree(to.as_str())?;
     let tree = tree.map_err(|error| cx.with_resume_hint(hint(error)))?;
     show_tree(cx, to.as_str(), &tree)?;
     tree_outcome(&tree)
@@ -225,6 +263,7 @@ fn options(args: &Args, cx: &Context, sources: usize) -> Result<PutOptions> {
         archive: args.tree.archive,
         follow_links: args.tree.dereference,
         excludes: args.tree.excludes()?,
+        dry_run: args.dry_run,
         ack: args.ack.ack,
         window_bytes: cx.window_bytes(),
         bytes_per_second: args.rate.bwlimit,

@@ -122,7 +122,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         .files()
         .sync(&local, &remote, direction, &options, &bar)
         .await;
-    bar.finish()?;
+    bar.finish_tree(&args.target.to_string_lossy())?;
     let report = report?;
     show_sync(cx, &args.target.to_string_lossy(), &report, args.dry_run)?;
     sync_outcome(&report)

@@ -21,6 +21,18 @@ pub async fn probe(client: &Client, path: &DfsPath) -> Result<PathState> {
     }
 }
 
+/// Fails as the creation of `path` would if its directory is missing. For dry runs.
+pub async fn ensure_parent(client: &Client, path: &DfsPath) -> Result<()> {
+    let Some(parent) = path.parent() else {
+        return Ok(());
+    };
+    let depth = parent.depth() as u16;
+    match probe(client, &parent).await? {
+        PathState::Missing => Err(Reason::NoSuchAncestor { depth }.at(path)),
+        _ => Ok(()),
+    }
+}
+
 /// Like [`probe`], but faster and possibly outdated. `None`: the node cannot tell.
 pub async fn guess(client: &Client, path: &DfsPath) -> Option<PathState> {
     match client.fs().guess_kind(path).await {

@@ -63,7 +63,7 @@ pub(crate) fn restore_version(
     if location.versioned_tree().is_none() {
         return reject(VersioningReason::NotVersioned);
     }
-    if caller.posix.is_some() || !(1..=NUMBER_MAX).contains(&version.id.version.0) {
+    if !(1..=NUMBER_MAX).contains(&version.id.version.0) {
         return reject(Reason::Invalid(Invalid::Payload));
     }
     let found = VersionChain::find_separated(batch, caller, &location)?;

@@ -1,0 +1,178 @@
+//! Pure: decides what to do about a name, from what the listings show.
+
+use crate::tree::compare::{is_same_version, may_be_copy};
+use crate::tree::entry::{Place, TreeEntry};
+use crate::tree::keep::{Keep, Verb};
+use dfs_core::types::{Kind, ReadLevel, S3Checksum, Timestamp};
+
+/// How a verb treats its target.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rules {
+    pub(super) keep: Keep,
+    pub(super) comparison: Comparison,
+    pub(super) removals: Removals,
+    /// A file of the target that differs is replaced, instead of being a conflict.
+    pub(super) replaces: bool,
+    /// A mirror also clears the settings that are the target's own.
+    pub(super) resets_settings: bool,
+    pub(super) dry_run: bool,
+    /// Large files, or batches of small ones, in flight; 0 counts as 1.
+    pub(super) jobs: usize,
+    /// How fresh the metadata of the source must be.
+    pub(super) level: ReadLevel,
+}
+
+/// How a verb finds out whether the target has the content of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Comparison {
+    /// It does not read the target. The condition of each write decides.
+    None,
+    /// It reads the target, where no file counts as a copy.
+    Existence,
+    /// Files of equal size and time are equal.
+    Time,
+    /// Files of equal size are hashed.
+    Checksum,
+    /// Files of equal size and time are verified, also against a hostile writer.
+    Content,
+}
+
+/// When a verb removes what only its target has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Removals {
+    Never,
+    /// When the walk reaches it.
+    AtOnce,
+    /// After all copies, because it may be the only live copy of a file that was renamed.
+    Last,
+}
+
+/// What to do about a name that is not a directory in the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// The target is like the source.
+    Skip,
+    /// The target differs, and may not be replaced.
+    Refuse,
+    Copy,
+    /// Read the contents, and then decide again.
+    Verify,
+    SetAttrs,
+}
+
+/// Whether two files have the same content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Likeness {
+    Same,
+    Different,
+    Unknown,
+}
+
+impl Rules {
+    /// Returns the rules of a verb that neither reads its target nor removes anything.
+    pub(super) fn new(verb: Verb, archive: bool, jobs: usize) -> Rules {
+        Rules {
+            keep: Keep { verb, archive },
+            comparison: Comparison::None,
+            removals: Removals::Never,
+            replaces: true,
+            resets_settings: false,
+            dry_run: false,
+            jobs,
+            level: ReadLevel::Linearizable,
+        }
+    }
+
+    /// Returns whether each new entry is conditional on the id of its directory. Otherwise a user
+    /// who may rename a private directory could swap it for their own, and receive its files.
+    pub(super) fn checks_dir_ids(&self) -> bool {
+        self.comparison == Comparison::Content
+    }
+
+    pub(super) fn is_sync(&self) -> bool {
+        self.keep.verb == Verb::Sync
+    }
+
+    /// Compares two entries that are not directories.
+    pub(super) fn likeness(&self, source: &TreeEntry, target: &TreeEntry) -> Likeness {
+        let is_similar = source.kind == target.kind
+            && source.size == target.size
+            && source.special() == target.special();
+        if !is_similar {
+            return Likeness::Different;
+        }
+        let has_bytes = source.kind == Kind::File && source.size > 0;
+        match self.comparison {
+            Comparison::None | Comparison::Existence => Likeness::Different,
+            Comparison::Content => self.exact_likeness(source, target, has_bytes),
+            Comparison::Time | Comparison::Checksum if !has_bytes => Likeness::Same,
+            Comparison::Time if has_same_time(source, target) => Likeness::Same,
+            // A file that was only touched needs no new version, if finding that out is cheap.
+            Comparison::Time if !has_hash(source) || !has_hash(target) => Likeness::Different,
+            Comparison::Time | Comparison::Checksum => Likeness::Unknown,
+        }
+    }
+
+    fn exact_likeness(&self, source: &TreeEntry, target: &TreeEntry, has_bytes: bool) -> Likeness {
+        let Some((original, copy)) = source.file().zip(target.file()) else {
+            let s3_etag = |it: &TreeEntry| it.attrs.extensions.get::<S3Checksum>();
+            let s3_etags = s3_etag(source).zip(s3_etag(target));
+            // Many file systems store less than nanoseconds.
+            let may_be_copy = source.attrs.mtime.seconds() == target.attrs.mtime.seconds()
+                && s3_etags.is_none_or(|(one, other)| one == other);
+            return match (may_be_copy, has_bytes) {
+                (false, _) => Likeness::Different,
+                (true, false) => Likeness::Same,
+                (true, true) => Likeness::Unknown,
+            };
+        };
+        let is_one_cluster = self.keep.verb != Verb::Mirror;
+        let have_hashes = original.hash().is_some() && copy.hash().is_some();
+        // The hash of a large file is only its writer's claim.
+        let are_verified = original.content.pages().is_none() && copy.content.pages().is_none();
+        if is_one_cluster && is_same_version(original, copy) {
+            Likeness::Same
+        } else if !may_be_copy(original, copy) {
+            Likeness::Different
+        } else if !has_bytes || have_hashes && (are_verified || !is_one_cluster) {
+            Likeness::Same
+        } else if is_one_cluster {
+            Likeness::Unknown
+        } else {
+            Likeness::Different
+        }
+    }
+
+    /// Decides about a file that the target has too.
+    pub(super) fn decide(&self, likeness: Likeness, lacks_attrs: bool, is_linked: bool) -> Action {
+        match likeness {
+            Likeness::Unknown => Action::Verify,
+            Likeness::Different if self.replaces => Action::Copy,
+            Likeness::Different => Action::Refuse,
+            Likeness::Same if !lacks_attrs => Action::Skip,
+            // The attributes would change under its other names too.
+            Likeness::Same if is_linked => Action::Copy,
+            Likeness::Same => Action::SetAttrs,
+        }
+    }
+}
+
+/// Returns whether the hash of a file is known without a download.
+fn has_hash(entry: &TreeEntry) -> bool {
+    match &entry.place {
+        Place::Local(_) => true,
+        Place::Cluster(..) => entry.file().is_some_and(|file| file.hash().is_some()),
+        Place::Backup(..) => false,
+    }
+}
+
+/// Compares modification times as precisely as a local file system on either side stores them.
+pub(super) fn has_same_time(source: &TreeEntry, target: &TreeEntry) -> bool {
+    let local = source.as_local().or(target.as_local());
+    let step_ns = local.map_or(1, |it| it.time_step_ns);
+    let steps = |time: Timestamp| {
+        let nanos = i128::from(time.seconds()) * 1_000_000_000 + i128::from(time.nanos());
+        nanos.div_euclid(step_ns.into())
+    };
+    steps(source.attrs.mtime) == steps(target.attrs.mtime)
+}

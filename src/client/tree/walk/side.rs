@@ -1,0 +1,164 @@
+//! A tree that can be listed, and in which names can be looked up.
+
+use crate::local::{Entry, LocalStat, names};
+use crate::tree::entry::{LocalPlace, TreeEntry};
+use crate::tree::remote::RemoteTree;
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, Kind, Timestamp, WallTime};
+use dfs_env::Env;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The owner's read and search permission.
+const OWNER_LIST: u16 = 0o500;
+
+/// One side of a walk.
+#[derive(Clone)]
+pub(in crate::tree) struct Side {
+    pub(in crate::tree) root: SideRoot,
+    /// Lists what symbolic links point to, instead of the links.
+    pub(in crate::tree) follows_links: bool,
+    /// A live directory that is removed or replaced meanwhile counts as empty, instead of failing.
+    pub(in crate::tree) tolerates_removal: bool,
+    /// A local entry must be the one that the walk has seen, wherever its path leads by then.
+    pub(in crate::tree) checks_identity: bool,
+    /// Lets the user into own local directories that an earlier copy has closed.
+    pub(in crate::tree) unlocks: bool,
+    /// Marks the files that were written after this time as recent.
+    pub(in crate::tree) started: Option<Instant>,
+}
+
+/// The top of a [`Side`].
+#[derive(Clone)]
+pub(in crate::tree) enum SideRoot {
+    Local(Env, PathBuf),
+    Cluster(RemoteTree),
+}
+
+/// The time since a run began, by the clock of one side. Only durations are compared between
+/// machines, so their clocks need not agree.
+#[derive(Clone, Copy)]
+pub(super) struct Period {
+    start: WallTime,
+    end: WallTime,
+}
+
+impl Side {
+    pub(in crate::tree) fn new(root: SideRoot) -> Side {
+        Side {
+            root,
+            follows_links: false,
+            tolerates_removal: false,
+            checks_identity: false,
+            unlocks: false,
+            started: None,
+        }
+    }
+
+    pub(in crate::tree) fn local(env: &Env, root: impl Into<PathBuf>) -> Side {
+        Side::new(SideRoot::Local(env.clone(), root.into()))
+    }
+
+    pub(in crate::tree) fn cluster(tree: &RemoteTree) -> Side {
+        Side::new(SideRoot::Cluster(tree.clone()))
+    }
+
+    pub(in crate::tree) fn env(&self) -> &Env {
+        match &self.root {
+            SideRoot::Local(env, _) => env,
+            SideRoot::Cluster(tree) => tree.client.env(),
+        }
+    }
+
+    pub(in crate::tree) fn tree(&self) -> Option<&RemoteTree> {
+        match &self.root {
+            SideRoot::Local(..) => None,
+            SideRoot::Cluster(tree) => Some(tree),
+        }
+    }
+
+    /// Returns the path of an entry for messages.
+    pub(in crate::tree) fn name(&self, relative: &DfsPath) -> String {
+        match &self.root {
+            SideRoot::Local(_, root) => local_path(root, relative).display().to_string(),
+            SideRoot::Cluster(tree) if relative.is_root() => tree.root.to_string(),
+            SideRoot::Cluster(tree) => {
+                format!("{}{relative}", tree.root.as_str().trim_end_matches('/'))
+            }
+        }
+    }
+
+    /// Returns the top; `None` if it does not exist.
+    pub(in crate::tree) async fn top(&self) -> Result<Option<TreeEntry>> {
+        self.look_up(vec![DfsPath::root()]).await?.remove(0)
+    }
+
+    /// Returns the entries at these relative paths; `None` for one that does not exist. The caller
+    /// must know that their parents are no symbolic links.
+    pub(in crate::tree) async fn look_up(
+        &self,
+        paths: Vec<DfsPath>,
+    ) -> Result<Vec<Result<Option<TreeEntry>>>> {
+        if paths.is_empty() {
+            return Ok(Vec::new());
+        }
+        match &self.root {
+            SideRoot::Cluster(tree) => {
+                let found = tree.find_all(&paths).await?.into_iter().zip(&paths);
+                let entries = found.map(|(info, relative)| match info? {
+                    Some(info) => Ok(Some(TreeEntry::in_cluster(tree.path(relative)?, info))),
+                    None => Ok(None),
+                });
+                Ok(entries.collect())
+            }
+            SideRoot::Local(env, root) => {
+                let side = self.clone();
+                let root = root.clone();
+                let inspect = move |relative: &DfsPath| {
+                    let path = local_path(&root, relative);
+                    let Some((stat, step_ns)) = LocalStat::at(&path, side.follows_links)? else {
+                        return Ok(None);
+                    };
+                    Ok(Some(side.local_entry(path, stat, step_ns)))
+                };
+                let inspect_all = move || paths.iter().map(inspect).collect();
+                Ok(env.run_blocking(inspect_all).await)
+            }
+        }
+    }
+
+    /// Blocking.
+    pub(super) fn local_entry(&self, path: PathBuf, stat: LocalStat, step_ns: u32) -> TreeEntry {
+        let is_locked = stat.kind == Kind::Dir && stat.mode & OWNER_LIST != OWNER_LIST;
+        let must_unlock = self.unlocks && is_locked && !rustix::process::geteuid().is_root();
+        let unlocked = must_unlock.then(|| Entry::at(&path).ok()?.open_locked_dir());
+        TreeEntry::local(LocalPlace {
+            unlocked: unlocked.flatten(),
+            path,
+            stat,
+            time_step_ns: step_ns,
+        })
+    }
+}
+
+fn local_path(root: &std::path::Path, relative: &DfsPath) -> PathBuf {
+    let mut path = root.to_owned();
+    for name in relative.names() {
+        path.push(names::to_local(name.as_str()));
+    }
+    path
+}
+
+impl Period {
+    /// `elapsed` must have been measured before the clock showed `now`.
+    pub(super) fn until(now: WallTime, elapsed: Duration) -> Period {
+        let start = WallTime(now.0.saturating_sub(elapsed.as_millis() as i64));
+        Period { start, end: now }
+    }
+
+    pub(super) fn contains(self, time: Timestamp) -> bool {
+        let millis = time.wall_time().0;
+        self.start.0 < millis && millis <= self.end.0
+    }
+}
