@@ -1,0 +1,320 @@
+"""Rollback and mirror match entries by file id, remove last, and fail one entry at a time."""
+
+import itertools
+import os
+import random
+import stat
+from pathlib import Path
+
+import pytest
+
+from e2e.harness import Cluster
+
+_numbers = itertools.count(1)
+
+
+@pytest.fixture(scope="module")
+def sites():
+    with Cluster(os.environ["DFS"]) as one, Cluster(os.environ["DFS"]) as other:
+        for cluster in (one, other):
+            cluster.env["DFS_LOG_SEGMENT_SIZE"] = "2MiB"
+            cluster.start(1)
+        yield one, other
+
+
+@pytest.fixture
+def top(sites):
+    path = f"/tree-{next(_numbers)}"
+    sites[0].dfs("mkdir", path)
+    return path
+
+
+def describe(root):
+    """Returns the mode, the time, the content and the number of names of each entry."""
+    found = {}
+    for path in sorted(Path(root).rglob("*")):
+        info = path.lstat()
+        is_file = stat.S_ISREG(info.st_mode)
+        content = (path.read_bytes(), info.st_nlink) if is_file else None
+        found[str(path.relative_to(root))] = (oct(info.st_mode), info.st_mtime_ns, content)
+    return found
+
+
+def state_of(cluster, path):
+    local = cluster.dir / f"state-{next(_numbers)}"
+    cluster.dfs("get", "-r", "-a", path, local)
+    return describe(local)
+
+
+def put_files(cluster, path, names):
+    local = cluster.dir / f"source-{next(_numbers)}"
+    for name in names:
+        (local / name).parent.mkdir(parents=True, exist_ok=True)
+        (local / name).write_text(name)
+    cluster.dfs("sync", local, f"dfs:{path}")
+
+
+def mirror(sites, top, *flags, status=0):
+    identity = sites[1].nodes[0].data / "admin.dfs"
+    return sites[0].dfs("mirror", *flags, "--to", identity, top, top, status=status)
+
+
+def mirror_json(sites, top, *flags):
+    return sites[0].json("mirror", *flags, "--to", sites[1].nodes[0].data / "admin.dfs", top, top)
+
+
+def counts(report):
+    return {name: report[name] for name in ("copied", "renamed", "deleted", "created_dirs")}
+
+
+def shuffle(cluster, top, rng, steps):
+    """Renames, swaps, nests, replaces and removes entries. The names repeat, so that they collide."""
+    for step in range(steps):
+        listed = cluster.dfs("find", top).stdout.decode().split()
+        dirs = [it.rstrip("/") for it in cluster.dfs("find", top, "--type", "d").stdout.decode().split()]
+        entry = rng.choice([it.rstrip("/") for it in listed if it.rstrip("/") != top] or [f"{top}/a"])
+        name = f"{rng.choice([top, *dirs])}/{rng.choice('abcd')}"
+        command = rng.choices(
+            [
+                ["mv", entry, name],
+                ["mv", "--overwrite", entry, name],
+                ["rm", "-r", entry],
+                ["mkdir", name],
+                ["put", "--overwrite", "-", name],
+                ["chmod", rng.choice(["700", "755"]), entry],
+            ],
+            weights=[8, 2, 1, 2, 2, 1],
+        )[0]
+        # Many of these are refused, such as a move into itself.
+        cluster.dfs(*command, input=f"step {step}".encode(), status=None)
+
+
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(it, marks=pytest.mark.slow) for it in range(3, 23))])
+def test_any_renames_are_rolled_back_and_mirrored(seed, sites, top):
+    here, there = sites
+    rng = random.Random(seed)
+    put_files(here, top, ["/".join(it) for it in itertools.product("abc", "ab", "cd")] + ["d"])
+    if seed % 2 == 0:
+        here.dfs("shard", "split", f"{top}/a/b")
+    here.dfs("snapshot", "create", top, "good")
+    good = state_of(here, top)
+    mirror(sites, top)
+    shuffle(here, top, rng, 25)
+    changed = state_of(here, top)
+    mirror(sites, top)
+    assert state_of(there, top) == changed
+
+    planned = here.json("snapshot", "rollback", "--dry-run", top, "good")
+    done = here.json("snapshot", "rollback", top, "good")
+    assert state_of(here, top) == good
+    assert counts(planned) == counts(done)
+    mirror(sites, top)
+    assert state_of(there, top) == good
+    here.dfs("snapshot", "rollback", top, done["saved_as"])
+    assert state_of(here, top) == changed
+
+
+def test_a_renamed_directory_is_renamed_under_a_quota_that_fits_it_once(sites, top):
+    here, there = sites
+    put_files(here, f"{top}/old", [str(it) for it in range(50)])
+    here.dfs("policy", "set", "-y", f"{top}/old", "--keep-versions", "7")
+    here.dfs("quota", "set", top, "--entries", "60")
+    here.dfs("snapshot", "create", top, "good")
+    mirror(sites, top)
+    inode = here.json("stat", f"{top}/old/1")["inode"]
+    here.dfs("mv", f"{top}/old", f"{top}/new")
+    expected = {"copied": 0, "renamed": 1, "deleted": 0, "created_dirs": 0}
+    assert counts(mirror_json(sites, top)) == expected
+    assert there.dfs("cat", f"{top}/new/1").stdout == b"1"
+    assert counts(here.json("snapshot", "rollback", top, "good")) == expected
+    assert here.json("stat", f"{top}/old/1")["inode"] == inode
+
+
+def test_a_rollback_that_exceeds_a_quota_changes_nothing(sites, top):
+    here, _ = sites
+    put_files(here, top, [f"old/{it}" for it in range(20)])
+    here.dfs("snapshot", "create", top, "good")
+    here.dfs("rm", "-r", "--purge", f"{top}/old")
+    put_files(here, f"{top}/new", ["a", "b"])
+    here.dfs("quota", "set", top, "--entries", "10")
+    before = state_of(here, top)
+    for flags in [["--dry-run"], []]:
+        assert b"quota" in here.dfs("snapshot", "rollback", *flags, top, "good", status=9).stderr
+    assert state_of(here, top) == before
+
+
+def test_a_rollback_makes_room_for_what_fits_in_the_end(sites, top):
+    here, _ = sites
+    put_files(here, top, [f"a/{it}" for it in range(20)])
+    here.dfs("snapshot", "create", top, "good")
+    good = state_of(here, top)
+    here.dfs("rm", "-r", "--purge", f"{top}/a")
+    put_files(here, f"{top}/z", [str(it) for it in range(20)])
+    here.dfs("quota", "set", top, "--entries", "25")
+    here.dfs("snapshot", "rollback", top, "good")
+    assert state_of(here, top) == good
+
+
+def test_an_owner_loses_no_file_that_they_cannot_read(sites, top):
+    here, _ = sites
+    ann = here.login("ann")
+    put_files(here, top, ["old/private", "old/open"])
+    here.dfs("chown", "-R", "ann", top)
+    here.dfs("chown", "0", f"{top}/old/private")
+    here.dfs("chmod", "600", f"{top}/old/private")
+    here.dfs(*ann, "snapshot", "create", top, "good")
+    here.dfs(*ann, "mv", f"{top}/old", f"{top}/new")
+    here.dfs(*ann, "snapshot", "rollback", top, "good")
+    assert here.dfs("cat", f"{top}/old/private").stdout == b"old/private"
+
+
+def test_a_mirror_records_a_run_that_lacks_an_entry_and_completes_it_later(sites, top):
+    here, there = sites
+    put_files(here, top, ["first"])
+    mirror(sites, top)
+    put_files(here, top, ["second", "of-newcomer"])
+    here.dfs("user", "add", "newcomer")
+    here.dfs("chown", "newcomer", f"{top}/of-newcomer")
+    assert b"newcomer" in mirror(sites, top, status=10).stderr
+    there.dfs("stat", f"{top}/of-newcomer", status=3)
+    names = [it["name"] for it in there.json("snapshot", "ls", top)["snapshots"]]
+    [partial] = [it for it in names if it.endswith("-partial")]
+    assert there.dfs("cat", f"{top}/.snap/{partial}/second").stdout == b"second"
+
+    there.dfs("user", "add", "newcomer")
+    mirror(sites, top)
+    assert there.json("stat", f"{top}/of-newcomer")["owner"] == "newcomer"
+
+
+@pytest.mark.parametrize("verb", ["put", "get", "cp"])
+def test_a_dry_run_names_what_the_real_run_copies(verb, sites, top, tmp_path):
+    here, _ = sites
+    put_files(here, f"{top}/source", ["a", "d/b"])
+    here.dfs("get", "-r", f"{top}/source", tmp_path / "source")
+    source = tmp_path / "source" if verb == "put" else f"{top}/source"
+    target = tmp_path / "copy" if verb == "get" else f"{top}/copy"
+    said = here.dfs(verb, "-r", "-n", source, target).stdout.decode()
+    assert "d/b" in said
+    assert not (tmp_path / "copy").exists()
+    here.dfs("stat", f"{top}/copy", status=3)
+
+
+@pytest.mark.parametrize("verb", ["cp", "sync", "clone", "restore", "mirror"])
+def test_hard_links_within_a_directory_are_kept(verb, sites, top, tmp_path):
+    here, there = sites
+    local = tmp_path / "source"
+    local.mkdir()
+    (local / "one").write_text("text")
+    os.link(local / "one", local / "two")
+    source = f"{top}/source"
+    here.dfs("put", "-r", "-a", local, source)
+    cluster, target = here, f"{top}/copy"
+    if verb == "cp":
+        here.dfs("cp", "-r", "-a", source, target)
+    elif verb == "sync":
+        here.dfs("sync", "-a", local, f"dfs:{target}")
+    elif verb == "clone":
+        here.dfs("snapshot", "create", source, "one")
+        here.dfs("snapshot", "clone", source, "one", target)
+    elif verb == "restore":
+        here.dfs("backup", "create", source, tmp_path / "repository")
+        here.dfs("backup", "restore", "-a", tmp_path / "repository", "latest", f"dfs:{target}")
+    else:
+        mirror(sites, top)
+        cluster, target = there, source
+    assert [it[2] for it in state_of(cluster, target).values()] == [(b"text", 2)] * 2
+
+
+@pytest.fixture
+def stranger(sites):
+    """A user whom the second site lacks, so that a mirror fails that user's entries."""
+    name = f"stranger{next(_numbers)}"
+    sites[0].dfs("user", "add", name)
+    return name
+
+
+def run(cluster, top, commands, *user):
+    for command in commands.split(";"):
+        cluster.dfs(*user, *command.replace("@", top).split(), input=b"new")
+
+
+def test_a_renamed_file_whose_copy_fails_does_not_stop_later_runs(sites, top, stranger):
+    put_files(sites[0], top, ["f"])
+    mirror(sites, top)
+    run(sites[0], top, f"mv @/f @/g; chown {stranger} @/g")
+    for _ in range(2):
+        mirror(sites, top, status=10)
+    sites[1].dfs("user", "add", stranger)
+    mirror(sites, top)
+
+
+def test_a_moved_file_stays_for_as_long_as_its_copy_fails(sites, top, stranger):
+    put_files(sites[0], top, ["one/f", "two/other"])
+    mirror(sites, top)
+    run(sites[0], top, f"mv @/one/f @/two/f; chown {stranger} @/two/f")
+    for _ in range(2):
+        mirror(sites, top, status=10)
+        assert sites[1].dfs("cat", f"{top}/one/f").stdout == b"one/f"
+
+
+def test_a_file_that_was_not_replaced_is_not_disclosed(sites, top, stranger):
+    here, there = sites
+    put_files(here, top, ["private/f", "public/other"])
+    run(here, top, "chmod 700 @/private")
+    mirror(sites, top)
+    run(here, top, f"put --overwrite - @/private/f; chown {stranger} @/private/f; chmod 755 @/private")
+    assert b"no new rights" in mirror(sites, top, status=10).stderr
+    there.dfs(*there.login("bob"), "cat", f"{top}/private/f", status=5)
+    run(here, top, "mv @/private/f @/public/f")
+    mirror(sites, top, status=10)
+    there.dfs("stat", f"{top}/public/f", status=3)
+
+
+def test_a_setting_that_a_partial_run_has_not_cleared_is_cleared_later(sites, top, stranger):
+    here, there = sites
+    run(here, top, "mkdir @/d; quota set @/d --entries 5")
+    mirror(sites, top)
+    run(here, top, f"quota rm @/d; chown {stranger} @/d")
+    mirror(sites, top, status=10)
+    there.dfs("user", "add", stranger)
+    mirror(sites, top)
+    assert there.json("quota", "get", f"{top}/d")["quotas"] == []
+
+
+@pytest.mark.parametrize("verb", ["cp", "restore"])
+def test_a_copied_default_acl_opens_no_file_that_lacks_it(verb, sites, top, tmp_path):
+    here, _ = sites
+    bob = here.login("bob")
+    run(here, top, "put -p - @/d/f; chmod 640 @/d/f; acl set default:user:bob:rwx @/d")
+    if verb == "cp":
+        run(here, top, "cp -r @/d @/copy")
+    else:
+        run(here, top, f"backup create @/d {tmp_path}/repo; backup restore {tmp_path}/repo latest dfs:@/copy")
+    here.dfs(*bob, "cat", f"{top}/copy/f", status=5)
+
+
+def test_the_rights_of_a_group_do_not_pass_to_another(sites, top):
+    here, _ = sites
+    ann = here.login("ann")
+    run(here, top, f"group create g{top[1:]}; mkdir @/d; put - @/d/f; chmod 640 @/d/f; chown -R ann @")
+    run(here, top, f"chown :g{top[1:]} @/d/f")
+    run(here, top, "snapshot create @/d one; snapshot clone @/d one @/copy", *ann)
+    assert state_of(here, f"{top}/copy")["f"][0] == "0o100600"
+
+
+def test_a_link_that_replaces_a_directory_is_kept(sites, top, tmp_path):
+    here, _ = sites
+    (tmp_path / "a").write_text("text")
+    os.link(tmp_path / "a", tmp_path / "b")
+    run(here, top, f"sync -a {tmp_path} dfs:@; snapshot create @ good; rm @/a; mkdir @/a")
+    run(here, top, "snapshot rollback @ good")
+    assert here.json("stat", f"{top}/a")["links"] == 2
+
+
+def test_a_dry_run_fails_where_a_parent_is_missing(sites, top, tmp_path):
+    here, _ = sites
+    put_files(here, top, ["f"])
+    here.dfs("get", f"{top}/f", tmp_path / "f")
+    here.dfs("put", "-n", tmp_path / "f", f"{top}/none/f", status=3)
+    here.dfs("cp", "-n", f"{top}/f", f"{top}/none/f", status=3)
+    here.dfs("get", "-n", f"{top}/f", tmp_path / "none/f", status=3)
