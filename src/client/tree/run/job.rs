@@ -47,7 +47,7 @@ pub(in crate::tree) struct Job<'a> {
 /// What a [`Job`] copies.
 pub(in crate::tree) enum Source {
     /// A tree, and its top.
-    Tree(Side, TreeEntry),
+    Tree(Side, Box<TreeEntry>),
     Backup(Backup),
 }
 
@@ -288,7 +288,7 @@ impl<'a> Job<'a> {
                     Some(side) => side.top().await?,
                     None => None,
                 };
-                let top = Pair::new(DfsPath::root(), Some(top.clone()), present);
+                let top = Pair::new(DfsPath::root(), Some((**top).clone()), present);
                 Box::new(MergeWalk::from_top(options, top))
             }
         };

@@ -37,24 +37,35 @@ impl ClusterTarget<'_> {
                 ops.push(op);
             }
         }
-        let mut merged = Vec::new();
-        for (dir, result) in senders
-            .into_iter()
-            .zip(self.send_steps("mkdir", ops).await?)
-        {
-            let is_new = dir.pair.target_dir().is_none();
-            match result {
-                Ok(done) if is_new => {
-                    dir.state.lock().id = Some(done.etag.id);
-                    self.tally.count(TreeChange::Mkdir);
+        let mut results = self.send_steps("mkdir", ops.clone()).await?;
+        while !senders.is_empty() {
+            let mut merged = Vec::new();
+            let mut failed = Vec::new();
+            for ((dir, op), result) in senders.drain(..).zip(ops.drain(..)).zip(results) {
+                match result {
+                    Ok(done) if dir.pair.target_dir().is_none() => {
+                        dir.state.lock().id = Some(done.etag.id);
+                        self.tally.count(TreeChange::Mkdir);
+                    }
+                    Ok(_) => {}
+                    Err(error) if self.may_merge(&error) => merged.push(&***dir),
+                    Err(error) => failed.push((dir, op, error)),
                 }
-                Ok(_) => {}
-                Err(error) if self.may_merge(&error) => merged.push(&***dir),
-                Err(error) if is_new => self.tally.fail_dir(dir, self.reword(error))?,
-                Err(error) => self.tally.fail_dir(dir, error)?,
             }
+            // A parent may have been read-only until now.
+            let may_retry = self.merge_into(merged).await?;
+            for (dir, op, error) in failed {
+                if may_retry {
+                    senders.push(dir);
+                    ops.push(op);
+                } else if dir.pair.target_dir().is_none() {
+                    self.tally.fail_dir(dir, self.reword(error))?;
+                } else {
+                    self.tally.fail_dir(dir, error)?;
+                }
+            }
+            results = self.writer.send_unnamed(ops.clone()).await?;
         }
-        self.merge_into(merged).await?;
         let dirs = Vec::from_iter(dirs.iter().map(|dir| &***dir));
         self.apply_settings(&dirs, |it| &mut it.first).await
     }
@@ -186,8 +197,8 @@ impl ClusterTarget<'_> {
     }
 
     /// Uses directories that the run has not seen. They keep their attributes, unless the command
-    /// overwrites or resumes.
-    async fn merge_into(&self, dirs: Vec<&Directory>) -> Result<()> {
+    /// overwrites or resumes. Returns whether it has made any of them writable.
+    async fn merge_into(&self, dirs: Vec<&Directory>) -> Result<bool> {
         let may_change = self.is_resuming || self.writer.options.overwrite == Overwrite::Current;
         let mut read_only = Vec::new();
         for dir in dirs {
@@ -218,7 +229,8 @@ impl ClusterTarget<'_> {
                 grants.push(set_attrs(self.tree.path(relative)?, attrs));
             }
         }
-        self.writer.send_unnamed(grants).await.map(drop)
+        let results = self.writer.send_unnamed(grants).await?;
+        Ok(results.iter().any(Result::is_ok))
     }
 
     /// Applies one stage of the settings of each directory, and reports those that the target rejects.

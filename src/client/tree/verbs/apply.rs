@@ -88,7 +88,7 @@ impl<'a> ApplyJob<'a> {
                 base: self.base,
                 ..Job::new(
                     rules,
-                    Source::Tree(source, top),
+                    Source::Tree(source, top.into()),
                     target,
                     self.mapper,
                     self.progress,

@@ -54,7 +54,13 @@ impl<'a> Files<'a> {
                 let top = Pair::new(DfsPath::root(), Some(top.clone()), None);
                 MergeWalk::from_top(totals, top)
             });
-            let put = self.write_tree(Verb::Put, Source::Tree(side, top), to, options, progress);
+            let put = self.write_tree(
+                Verb::Put,
+                Source::Tree(side, top.into()),
+                to,
+                options,
+                progress,
+            );
             Ok(tokio::try_join!(put, announce_totals(totals, progress))?.0)
         })
     }
@@ -86,8 +92,14 @@ impl<'a> Files<'a> {
                 tolerates_removal: true,
                 ..Side::cluster(&tree)
             };
-            self.write_tree(Verb::Copy, Source::Tree(side, top), to, options, progress)
-                .await
+            self.write_tree(
+                Verb::Copy,
+                Source::Tree(side, top.into()),
+                to,
+                options,
+                progress,
+            )
+            .await
         })
     }
 
@@ -194,7 +206,13 @@ impl<'a> Files<'a> {
             let target = Side::local(self.client.env(), local);
             let job = Job {
                 excludes: options.excludes.clone(),
-                ..Job::new(rules, Source::Tree(side, top), target, &mapper, progress)
+                ..Job::new(
+                    rules,
+                    Source::Tree(side, top.into()),
+                    target,
+                    &mapper,
+                    progress,
+                )
             };
             job.run_locally(options).await
         })

@@ -166,7 +166,13 @@ impl<'a> Files<'a> {
             let mapper = AttrMapper::by_number(rules.keep, client);
             let job = Job {
                 excludes: options.excludes.clone(),
-                ..Job::new(rules, Source::Tree(source, top), target, &mapper, progress)
+                ..Job::new(
+                    rules,
+                    Source::Tree(source, top.into()),
+                    target,
+                    &mapper,
+                    progress,
+                )
             };
             match direction {
                 Direction::Push => job.run_in_cluster(&options.for_put(), false).await,

@@ -114,9 +114,8 @@ impl Listing {
         let is_low = self.entries.len() < PAGE_ENTRIES_MAX / 2;
         match (self.rest.take_if(|_| is_low), side.tree()) {
             (Some(Rest::Cluster(mut rest)), Some(tree)) => {
-                if self.read_remote(&mut rest, side, tree).await? {
-                    self.rest = Some(Rest::Cluster(rest));
-                }
+                let has_more = self.read_remote(&mut rest, side, tree).await?;
+                self.rest = has_more.then_some(Rest::Cluster(rest));
             }
             (Some(Rest::Local(mut rest)), _) => {
                 let env = side.env().clone();
