@@ -18,7 +18,7 @@ dfs repair --status
 dfs fsck
 dfs repair --from /mnt/backups";
 
-/// Show how many chunks are missing, being copied or lost, or put lost ones back
+/// Show missing and lost chunks, or put lost ones back from a backup
 ///
 /// Each node compares the chunks that it should hold with those that it has. Exits with status 10
 /// if a node did not respond.

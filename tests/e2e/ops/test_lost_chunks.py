@@ -61,7 +61,9 @@ def check(cluster, files):
 
 
 def wait_until_nothing_is_lost(cluster):
-    cluster.wait_for_status(lambda it: it["health"] != "red" and not it["ring"]["lost"], "nothing is lost", 90)
+    cluster.wait_for_status(
+        lambda it: it["health"] != "red" and not it["ring"]["lost"], "nothing is lost", 90
+    )
 
 
 def names(cluster, directory):
@@ -171,7 +173,9 @@ def test_a_forced_removal_names_a_loss_that_a_backup_repairs(new_cluster, tmp_pa
     cluster.wait_for_status(lambda it: it["health"] == "red", "data is unavailable")
     for node in cluster.nodes[3:]:
         remove = ["node", "rm", "--force", "--yes", node.id]
-        said = until(lambda remove=remove: cluster.dfs(*remove, status=None).stdout, "the node is removed", 90)
+        said = until(
+            lambda remove=remove: cluster.dfs(*remove, status=None).stdout, "the node is removed", 90
+        )
         assert b"lost" in said and b"re-replicated" not in said
     assert repair(cluster, tmp_path / "repo")["repaired"] > 0
     check(cluster, files)

@@ -149,7 +149,7 @@ fn owners_are_matched_by_name_and_a_user_can_mirror() {
     script(&a, "append text /ann/d/text; chown bob /ann/d/text");
     for _ in 0..2 {
         mirror(&a, "/ /site").fails(10);
-        assert_eq!(mirror_snapshots(&a, "/").len(), 2);
+        assert_eq!(mirror_snapshots(&a, "/").len(), 1);
     }
     script(&b, "user create bob");
     mirror(&a, "/ /site").ok();

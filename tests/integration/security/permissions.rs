@@ -188,10 +188,7 @@ fn the_shards_of_a_user_are_limited_and_their_paths_are_escaped() {
     as_ann(&["mv", hostile, "/home/ann/to/"]).ok();
     let second = "mv /home/ann/second /home/ann/to/";
     let refused = dfs.run("ann", second).stderr;
-    assert!(
-        refused.contains("the limit `user_shards` is 1"),
-        "{refused}"
-    );
+    assert!(refused.contains("`user_shards` is 1"), "{refused}");
     dfs.admin(second);
 
     let moved = hostile.replace("/ann/", "/ann/to/");

@@ -82,7 +82,11 @@ async fn a_removal_that_fails_at_any_step_never_looks_like_a_loss() {
     let base = Host::new(None, [0..1, 0..2, 0..3]).await;
     let remove_older = async |host: &Host| {
         let repository = host.repository();
-        let mut ids = Vec::from_iter(repository.backups().await?.backups.iter().map(|it| it.id));
+        let mut list = repository.backups().await?;
+        if let Some((_, error)) = list.unreadable.pop() {
+            return Err(error);
+        }
+        let mut ids = Vec::from_iter(list.backups.iter().map(|it| it.id));
         ids.pop();
         repository.remove_backups(&ids).await
     };

@@ -285,6 +285,10 @@ fn reason_encoding_is_stable() {
         vec![
             AccessReason::TrashAboveCeiling { ms_max: 2 }.into(),
             AclReason::AsXattr.into(),
+            Reason::ChunkLost,
+            Reason::SnapshotHeld,
+            Reason::TooManyHolds,
+            Reason::TooManyMonitored,
         ],
     ]
     .concat();

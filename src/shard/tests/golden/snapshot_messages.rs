@@ -159,6 +159,7 @@ fn the_encoding_of_reads_is_stable() {
             actions: dfs_access::Action::ALL.to_vec(),
             other: Some(ann()),
         })),
+        SnapshotQuery::Documents,
     ];
     super::golden_variants("snapshot-read-queries", queries);
     let file = super::values::file();
@@ -183,6 +184,7 @@ fn the_encoding_of_reads_is_stable() {
         SnapshotAnswer::Xattrs(Xattrs::default()),
         SnapshotAnswer::Policies(vec![(path("/c"), Policy::default())]),
         SnapshotAnswer::Access(Box::default()),
+        SnapshotAnswer::Documents(dfs_proto::DocumentsInfo::default()),
     ];
     super::golden_variants("snapshot-read-answers", answers);
 }

@@ -81,6 +81,11 @@ fn snapshot_operation_encoding_is_stable() {
             holder: 9,
         },
         SnapshotStep::Retire { id: SnapshotId(8) },
+        SnapshotStep::SetScheduleFor {
+            every_ms: 10,
+            keep: 11,
+            user: dfs_core::types::Uid(12),
+        },
     ];
     golden_variants("snapshot-ops", steps);
     let origins = vec![

@@ -1,7 +1,7 @@
 //! Versions of a backup get their old ids, and go directly to their places.
 
 use super::support::{LAYOUTS, PERIOD, erase, retaining, tree};
-use crate::testing::{mkdir, write};
+use crate::testing::{admin, mkdir, write};
 use crate::tests::content_support::data;
 use crate::tests::shards::shard_set::ShardSet;
 use dfs_access::Superseded;
@@ -64,6 +64,7 @@ fn restore(set: &ShardSet, number: u64, tag: &str, lock: NewLock) -> Op {
 }
 
 fn add(set: &mut ShardSet, number: u64, tag: &str) {
+    set.client.user = admin();
     let op = restore(set, number, tag, NewLock::default());
     set.op(op);
 }
