@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const RECORDED_ITEMS_MAX: usize = 64;
 
 /// The extension field of an old version that says where it was superseded. It takes 11 bytes below
-/// directories that everyone may search. A client gets it only with the version's content, for a backup.
+/// directories that everyone may search. Only an administrator gets it, with the content, for a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Superseded {
     /// The distinct ancestors that some user could not search. `None`: they were too many, so only the
@@ -64,17 +64,6 @@ impl Superseded {
     pub fn is_within_limit(&self) -> bool {
         let dirs = self.closed_dirs.iter().flatten();
         dirs.map(items_of).sum::<usize>() <= RECORDED_ITEMS_MAX
-    }
-
-    /// Returns a record that is at least as strict, and tells nothing about former paths and directories.
-    pub fn without_past(mut self, path: &str, ancestors: &Ancestors) -> Superseded {
-        let is_ancestor = |dir: &Permissions| ancestors.restricted.iter().any(|(_, it)| it == dir);
-        self.closed_dirs
-            .take_if(|dirs| !dirs.iter().all(is_ancestor));
-        if self.has_moved(path) {
-            self.path_hash = Superseded::CLOSED.path_hash;
-        }
-        self
     }
 
     /// Returns whether a user other than its owner can reach the version at its present path.

@@ -117,10 +117,7 @@ impl UserView<'_> {
         };
         let superseded = file.attrs.extensions.get::<Superseded>();
         let mut file = access.shown_file(file)?;
-        if let Some(mut record) = superseded {
-            if !self.user.admin {
-                record = record.without_past(access.path, access.ancestors);
-            }
+        if let Some(record) = superseded.filter(|_| self.user.admin) {
             file.attrs.extensions.set(&record);
         }
         if id.is_some() && chain.is_versioned() {
