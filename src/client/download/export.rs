@@ -4,6 +4,7 @@
 use crate::client::{Client, Files};
 use crate::download::fetch::Fetcher;
 use crate::download::piece::{Piece, PieceSource};
+use crate::rpc::component::OpenBatcher;
 use crate::transfer::memory::MemoryShare;
 use crate::transfer::pacer::Pacer;
 use crate::version::OpenVersion;
@@ -18,13 +19,19 @@ use tokio::sync::Semaphore;
 
 /// Files that are opened at a time. A response ends at `PAGE_BYTES_MAX` of inline content, and the
 /// rest of a larger batch would be sent and looked up again.
-const OPENS_MAX: usize = 256;
+const OPENS_MAX: usize = 512;
+/// The requests that those opens share: the node serves one while the client decodes the other.
+const OPEN_REQUESTS_MAX: usize = 2;
 
 /// Opens files that share one bandwidth limit. Created by [`Files::exporter`].
 pub struct Exporter {
     client: Client,
     memory: MemoryShare,
     opens: Semaphore,
+    /// The client's own batcher takes no path of a snapshot, whose failure could be that of unrelated
+    /// callers. A request opens either live files or those of snapshots.
+    live_opens: OpenBatcher,
+    snapshot_opens: OpenBatcher,
     pacer: Arc<Pacer>,
 }
 
@@ -45,6 +52,8 @@ impl Files<'_> {
             client: self.client.clone(),
             memory: self.client.memory().read.limited_to(window_bytes),
             opens: Semaphore::new(OPENS_MAX),
+            live_opens: OpenBatcher::default(),
+            snapshot_opens: OpenBatcher::pipelined(OPEN_REQUESTS_MAX),
             pacer: Arc::new(Pacer::new(window_bytes, bytes_per_second)),
         }
     }
@@ -69,7 +78,13 @@ impl Exporter {
         Box::pin(async move {
             let _permit = self.opens.acquire().await;
             let rpc = &self.client.rpc;
-            let resolved = rpc.resolve_shared((path.clone(), version), ReadLevel::Linearizable);
+            let batcher = if path.is_snapshot_path() {
+                &self.snapshot_opens
+            } else {
+                &self.live_opens
+            };
+            let file = (path.clone(), version);
+            let resolved = rpc.resolve_through(Some(batcher), file, ReadLevel::Linearizable);
             let version = OpenVersion::new(&self.client, path, resolved.await?)?;
             version.ensure_has_tags()?;
             if version.ensure_regular().is_ok() {

@@ -38,6 +38,9 @@ pub(super) type Attempted = (Option<NodeId>, Result<ClientResponse>);
 /// The calls that may share a request, which has one shard and one context.
 pub(super) type SharingKey = (GroupId, Option<Arc<RequestContext>>);
 
+/// Collects opens of file versions.
+pub(crate) type OpenBatcher = Batcher<(DfsPath, Option<FileVersion>), Resolved, SharingKey>;
+
 /// Sends the requests of one user or access key. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Rpc {
@@ -107,7 +110,7 @@ pub(super) struct RpcState {
     pub(super) changes: Batcher<Op, OpOutput, SharingKey>,
     pub(super) commits: Batcher<Op, OpOutput, SharingKey>,
     pub(super) stats: Batcher<Vec<DfsPath>, Vec<Result<EntryInfo>>, SharingKey>,
-    pub(super) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved, SharingKey>,
+    pub(super) opens: OpenBatcher,
     /// Small mutations, each with its own id, that wait for a `MutateMany`.
     pub(super) mutations: Batcher<RequestFrame, Attempted>,
     /// Ranges of chunks that wait for a `GetRanges`. Each gets its outboard and its packets.

@@ -4,7 +4,7 @@
 use crate::api::error::{exactly, invalid_response, is_transient, user_error};
 use crate::rpc::call::Destination;
 use crate::rpc::change::{ChangeRequest, is_redirect};
-use crate::rpc::component::{Rpc, SharingKey};
+use crate::rpc::component::{OpenBatcher, Rpc, SharingKey};
 use crate::state::batcher::Batcher;
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
@@ -161,14 +161,26 @@ impl Rpc {
 
     /// Resolves a version of a file.
     pub(crate) async fn resolve_shared(&self, file: Wanted, level: ReadLevel) -> Result<Resolved> {
+        let may_share = level == ReadLevel::Linearizable && self.may_share(&file.0);
+        let batcher = may_share.then_some(&self.state.opens);
+        self.resolve_through(batcher, file, level).await
+    }
+
+    /// Like [`Rpc::resolve_shared`], in a request of `batcher`, or else in one of its own.
+    pub(crate) async fn resolve_through(
+        &self,
+        batcher: Option<&OpenBatcher>,
+        file: Wanted,
+        level: ReadLevel,
+    ) -> Result<Resolved> {
         let (path, version) = file.clone();
         let cached = match &self.interceptor {
             Some(interceptor) => interceptor.resolve(&path, version).await.transpose(),
             None => None,
         };
-        let resolved = match (cached, level) {
+        let resolved = match (cached, batcher) {
             (Some(cached), _) => cached,
-            (None, ReadLevel::Linearizable) if self.may_share(&path) => {
+            (None, Some(batcher)) => {
                 let rpc = self.clone();
                 let send = move |files: Vec<Wanted>| {
                     let rpc = rpc.clone();
@@ -176,12 +188,11 @@ impl Rpc {
                 };
                 let shard = self.shard_of(open_key(&path, version));
                 let bytes = path.as_str().len();
-                self.state
-                    .opens
+                batcher
                     .call(self.env(), self.sharing_key(shard), bytes, file, send)
                     .await
             }
-            _ => {
+            (None, None) => {
                 let files = [file];
                 let all = Box::pin(self.resolve_all(&files, level)).await;
                 all.and_then(|mut all| all.remove(0))
