@@ -99,10 +99,13 @@ impl GetJson<'_> {
 pub struct SyncChangeJson<'a> {
     pub change: &'static str,
     pub path: &'a str,
+    /// The old path of an entry that is renamed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<&'a str>,
 }
 
-impl SyncChangeJson<'_> {
-    pub fn new(change: TreeChange, path: &str) -> SyncChangeJson<'_> {
+impl<'a> SyncChangeJson<'a> {
+    pub fn new(change: TreeChange, path: &'a str, from: Option<&'a str>) -> Self {
         let change = match change {
             TreeChange::Copy => "copy",
             TreeChange::Mkdir => "mkdir",
@@ -110,7 +113,7 @@ impl SyncChangeJson<'_> {
             TreeChange::Rename => "rename",
             TreeChange::Delete => "delete",
         };
-        SyncChangeJson { change, path }
+        SyncChangeJson { change, path, from }
     }
 }
 

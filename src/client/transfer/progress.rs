@@ -16,7 +16,12 @@ pub trait Progress: Send + Sync {
     /// Adds bytes of content that were sent, fetched, or found to be present already.
     fn advance(&self, _bytes: u64) {}
     /// Announces a change of a tree before it is made. `path` is below the root, which itself is `.`.
+    /// A root that is no directory has the full name of its target.
     fn planned(&self, _change: TreeChange, _path: &str) {}
+    /// Like [`planned`](Self::planned), for a rename.
+    fn planned_rename(&self, _from: &str, to: &str) {
+        self.planned(TreeChange::Rename, to);
+    }
     /// Reports that one file was committed.
     fn put(&self, _report: &PutReport) {}
     /// Reports that one file was downloaded completely.

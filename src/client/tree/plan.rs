@@ -27,7 +27,8 @@ pub(super) struct Rules {
 pub(super) enum Comparison {
     /// It does not read the target. The condition of each write decides.
     None,
-    /// It reads the target, where no file counts as a copy.
+    /// It reads the target, to predict those writes. A file may be replaced or not, and replacing one
+    /// that has the same hash changes at most its attributes.
     Existence,
     /// Files of equal size and time are equal.
     Time,
@@ -103,13 +104,16 @@ impl Rules {
         }
         let has_bytes = source.kind == Kind::File && source.size > 0;
         match self.comparison {
-            Comparison::None | Comparison::Existence => Likeness::Different,
+            Comparison::None => Likeness::Different,
+            Comparison::Existence if !self.replaces => Likeness::Different,
             Comparison::Content => self.exact_likeness(source, target, has_bytes),
-            Comparison::Time | Comparison::Checksum if !has_bytes => Likeness::Same,
+            _ if !has_bytes => Likeness::Same,
             Comparison::Time if has_same_time(source, target) => Likeness::Same,
             // A file that was only touched needs no new version, if finding that out is cheap.
-            Comparison::Time if !has_hash(source) || !has_hash(target) => Likeness::Different,
-            Comparison::Time | Comparison::Checksum => Likeness::Unknown,
+            Comparison::Time | Comparison::Existence if !has_hash(source) || !has_hash(target) => {
+                Likeness::Different
+            }
+            Comparison::Time | Comparison::Existence | Comparison::Checksum => Likeness::Unknown,
         }
     }
 

@@ -16,6 +16,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
+use std::sync::OnceLock;
 
 /// The most entries that wait for room, and the most failed paths that are remembered.
 const HELD_MAX: usize = 1 << 16;
@@ -27,6 +28,8 @@ pub(super) struct Tally<'a> {
     pub(super) report: Mutex<TreeReport>,
     failures: Mutex<Failures>,
     planned: Mutex<Vec<(DfsPath, TreeChange)>>,
+    /// The name of the target, if the source is a single file.
+    pub(super) file_name: OnceLock<String>,
 }
 
 #[derive(Default)]
@@ -50,6 +53,7 @@ impl<'a> Tally<'a> {
             report: Mutex::default(),
             failures: Mutex::default(),
             planned: Mutex::default(),
+            file_name: OnceLock::new(),
         }
     }
 
@@ -59,9 +63,25 @@ impl<'a> Tally<'a> {
             self.planned.lock().push((path.clone(), change));
             self.count(change);
         } else {
-            self.progress.planned(change, relative(path));
+            self.progress.planned(change, self.shown(path));
         }
         !self.rules.dry_run
+    }
+
+    /// Like [`announce`](Self::announce), for a rename.
+    pub(super) fn announce_rename(&self, from: &DfsPath, to: &DfsPath) {
+        if self.rules.dry_run {
+            self.list_planned();
+            self.count(TreeChange::Rename);
+        }
+        self.progress.planned_rename(relative(from), relative(to));
+    }
+
+    fn shown<'s>(&'s self, path: &'s DfsPath) -> &'s str {
+        match self.file_name.get() {
+            Some(name) if path.is_root() => name,
+            _ => relative(path),
+        }
     }
 
     /// Passes on the changes that a dry run has found since the last call, in the order of their paths.
@@ -69,7 +89,7 @@ impl<'a> Tally<'a> {
         let mut planned = std::mem::take(&mut *self.planned.lock());
         planned.sort_by(|(one, _), (other, _)| one.names().cmp(other.names()));
         for (path, change) in planned {
-            self.progress.planned(change, relative(&path));
+            self.progress.planned(change, self.shown(&path));
         }
     }
 

@@ -6,7 +6,7 @@ use crate::output::error::Outcome;
 use crate::snapshot::shared::JobsFlag;
 use crate::support::context::Context;
 use crate::support::progress::Bar;
-use crate::support::transfer::{show_tree, tree_outcome};
+use crate::support::transfer::{show_dry_run, show_tree, tree_outcome};
 use dfs_core::types::{DfsPath, Name};
 
 const EXAMPLES: &str = "\
@@ -21,6 +21,9 @@ dfs snapshot clone /datasets yesterday /scratch/trial";
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
+    /// Print the changes, but make none
+    #[arg(short = 'n', long)]
+    dry_run: bool,
     #[command(flatten)]
     jobs: JobsFlag,
     #[command(flatten)]
@@ -39,15 +42,18 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let dir = DfsPath::parse(&args.path)?;
     let name = Name::parse(&args.name)?;
     let target = DfsPath::parse(&args.target)?;
-    let options = args.jobs.options(cx, false);
+    let options = args.jobs.options(cx, args.dry_run);
     let client = cx.connect_to_change(&args.lock, [&target]).await?;
-    let bar = Bar::for_changes(cx, false);
+    let bar = Bar::for_changes(cx, args.dry_run);
     let report = client
         .snapshots()
         .clone_to(&dir, &name, &target, &options, &bar)
         .await;
     bar.finish_tree(target.as_str())?;
     let report = report?;
+    if args.dry_run {
+        return show_dry_run(cx, target.as_str(), &report);
+    }
     show_tree(cx, target.as_str(), &report)?;
     tree_outcome(&report)
 }

@@ -6,6 +6,7 @@ use crate::support::context::Context;
 use crate::support::transfer;
 use dfs_client::{GetReport, Progress, PutReport, TreeChange, TreeReport};
 use dfs_core::error::Error;
+use dfs_json::SyncChangeJson;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -89,9 +90,19 @@ impl<'a> Bar<'a> {
         if files > 1 {
             self.bar.set_message(format!("{done}/{files} files"));
         }
-        if self.show_each_file
-            && let Err(failure) = self.bar.suspend(show)
-        {
+        if self.show_each_file {
+            self.print(show);
+        }
+    }
+
+    fn show_change(&self, change: &SyncChangeJson<'_>) {
+        if self.show_changes {
+            self.print(|| transfer::show_change(self.cx, change));
+        }
+    }
+
+    fn print(&self, show: impl FnOnce() -> Result<(), Failure>) {
+        if let Err(failure) = self.bar.suspend(show) {
             self.output_failure.lock().get_or_insert(failure);
         }
     }
@@ -148,12 +159,11 @@ impl Progress for Bar<'_> {
     }
 
     fn planned(&self, change: TreeChange, path: &str) {
-        let show = || transfer::show_change(self.cx, change, path);
-        if self.show_changes
-            && let Err(failure) = self.bar.suspend(show)
-        {
-            self.output_failure.lock().get_or_insert(failure);
-        }
+        self.show_change(&SyncChangeJson::new(change, path, None));
+    }
+
+    fn planned_rename(&self, from: &str, to: &str) {
+        self.show_change(&SyncChangeJson::new(TreeChange::Rename, to, Some(from)));
     }
 }
 

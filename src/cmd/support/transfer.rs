@@ -4,7 +4,7 @@
 use crate::output::error::{Failure, Outcome};
 use crate::output::text::{Count, Escaped};
 use crate::support::context::Context;
-use dfs_client::{GetReport, NotKept, PutReport, TreeChange, TreeReport};
+use dfs_client::{GetReport, NotKept, PutReport, TreeReport};
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
 use dfs_core::types::Kind;
@@ -83,14 +83,16 @@ pub fn show_tree(cx: &Context, target: &str, tree: &TreeReport) -> Outcome {
 }
 
 /// Prints one change of a sync.
-pub fn show_change(cx: &Context, change: TreeChange, path: &str) -> Outcome {
-    let document = SyncChangeJson::new(change, path);
+pub fn show_change(cx: &Context, document: &SyncChangeJson<'_>) -> Outcome {
     if cx.json() {
-        return cx.out.json(&document);
+        return cx.out.json(document);
     }
     let verb = document.change;
-    let path = Escaped::new(path, cx.out.terminal);
-    cx.out.line(format_args!("{verb:6} {path}"))
+    let path = Escaped::new(document.path, cx.out.terminal);
+    match document.from.map(|it| Escaped::new(it, cx.out.terminal)) {
+        Some(from) => cx.out.line(format_args!("{verb:6} {from} -> {path}")),
+        None => cx.out.line(format_args!("{verb:6} {path}")),
+    }
 }
 
 /// Prints the summary of a sync.
@@ -124,7 +126,7 @@ pub fn show_sync(cx: &Context, target: &str, sync: &TreeReport, dry_run: bool) -
     ))
 }
 
-/// Ends the dry run of a `put`, `get` or `cp` of one source.
+/// Ends the dry run of a `put`, `get` or `cp` of one source, or of a clone.
 pub fn show_dry_run(cx: &Context, target: &str, report: &TreeReport) -> Outcome {
     show_sync(cx, target, report, true)?;
     tree_outcome(report)

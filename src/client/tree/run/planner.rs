@@ -254,6 +254,10 @@ impl Copier<'_> {
     /// Returns a file of the source if it is to be compared or copied now.
     pub(super) fn admit_file(&self, mut item: Item) -> Result<Option<Item>> {
         let source = item.pair.source();
+        if item.scope.is_none() {
+            let name = || self.target_side.name(&item.pair.path);
+            self.tally.file_name.get_or_init(name);
+        }
         if self.has_history(&item) {
             return Ok(Some(item));
         }

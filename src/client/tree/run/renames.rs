@@ -87,7 +87,8 @@ impl Renamer<'_> {
         let dir_id = |dir: DfsPath| done.new_dirs.get(&dir).copied().or(states.dir_id(&dir));
         batch.retain(|it| it.rename.to.parent().and_then(dir_id).is_some());
         for ready in &batch {
-            self.tally.announce(TreeChange::Rename, &ready.rename.to);
+            self.tally
+                .announce_rename(&ready.rename.from, &ready.rename.to);
         }
         // What it holds by now may have been private only because of its old directory. The walk
         // opens it again when that is undone.

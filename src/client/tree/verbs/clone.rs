@@ -37,6 +37,9 @@ impl<'a> Snapshots<'a> {
     ) -> BoxFuture<'a, Result<TreeReport>> {
         Box::pin(async move {
             let source = RemoteTree::new(self.client, &dir.snapshot(name)?);
+            if options.dry_run {
+                return self.clone_tree(source, to, options, progress).await;
+            }
             let hold = self.hold(dir, name).await?;
             let report = self.clone_tree(source, to, options, progress).await;
             hold.release().await;
@@ -100,11 +103,14 @@ impl<'a> Snapshots<'a> {
             }
             applied => applied?,
         };
+        if options.dry_run {
+            return Ok(report);
+        }
         if report.failures() > 0 {
             let why = format!("not created, because the copy in {temporary} is incomplete");
             let hint = "run the command again to complete it, or rename or remove it";
             progress.failed(&Error::failed(why).at(to).hint(hint));
-        } else if !options.dry_run {
+        } else {
             client
                 .fs()
                 .rename(&temporary, to, Replacement::Never, &OpIds::Automatic)
