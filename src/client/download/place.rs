@@ -62,7 +62,7 @@ struct Placement {
     attributes: Attributes,
     force: bool,
     keeps_copy: bool,
-    /// That copy may have further names.
+    /// That copy may have further names: the file has some too, or the download ignores hard links.
     may_have_links: bool,
     /// The tag of a temporary name.
     random: u64,
@@ -131,7 +131,7 @@ impl<'a> Download<'a> {
             attributes: self.attributes(&version.file.attrs, version.xattrs.clone()),
             force: self.options.force,
             keeps_copy: self.keeps_copies,
-            may_have_links: self.options.archive && version.file.links() > 1,
+            may_have_links: !self.options.archive || version.file.links() > 1,
             random: self.client.env().rng.u64(),
         };
         let plan = match body {
@@ -239,7 +239,9 @@ impl Placement {
             self.report.kept_bytes = self.report.size.saturating_sub(file.hole_bytes());
             return Ok(true);
         }
-        target.ensure_replaceable(self.force).map(|()| false)
+        target.ensure_replaceable(self.force)?;
+        target.prepare_change();
+        Ok(false)
     }
 
     /// Opens a part file of the final size; none if the target is in place.

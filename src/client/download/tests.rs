@@ -345,7 +345,7 @@ async fn read_only_directories_are_restored_after_an_unfinished_get() {
         let mut got = Box::pin(tree.get(true));
         assert!(timeout(Duration::from_millis(500), &mut got).await.is_err());
         // Check the mode, because root could write to the directory anyway.
-        assert_eq!(tree.modes(), [0o700, 0o777, 0o750, 0o700]);
+        assert_eq!(tree.modes(), [0o700, 0o777, 0o750, 0o500]);
         if is_dropped {
             drop(got)
         } else {

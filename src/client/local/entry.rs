@@ -14,6 +14,7 @@ use std::fs::File;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) const PART_SUFFIX: &[u8] = b".dfs-part";
 pub(super) const STATE_SUFFIX: &[u8] = b".state";
@@ -29,6 +30,8 @@ pub(crate) struct Dir {
     pub(super) path: PathBuf,
     /// Restores the mode of a directory that was read-only before we began to write in it.
     pub(super) read_only: Mutex<Option<Cleanup>>,
+    /// It is adopted and read-only, so the first change of a name makes it writable.
+    unlocks_on_change: AtomicBool,
 }
 
 /// A name in an open directory. It need not exist.
@@ -76,7 +79,7 @@ impl Fingerprint {
 pub(crate) struct MadeDir {
     pub(crate) dir: Arc<Dir>,
     pub(crate) is_new: bool,
-    /// Whether the directory is writable and should get the stored attributes. Otherwise it is
+    /// Whether the directory may be made writable, and should get the stored attributes. Otherwise it is
     /// someone's own directory, and is left as it is.
     pub(crate) is_adopted: bool,
 }
@@ -87,6 +90,7 @@ impl Dir {
             file: Arc::new(file),
             path,
             read_only: Mutex::default(),
+            unlocks_on_change: AtomicBool::new(false),
         })
     }
 
@@ -221,8 +225,15 @@ impl Entry {
         }
     }
 
+    /// Lets the owner write this name in an adopted directory. A failure shows in the write.
+    pub(crate) fn prepare_change(&self) {
+        if self.dir.unlocks_on_change.load(Ordering::Relaxed) {
+            self.dir.make_writable();
+        }
+    }
+
     /// Creates a directory that will have `mode`, or opens the one that exists. Until it is
-    /// finished, its owner may write in it.
+    /// finished, its owner may write in it, after [`prepare_change`](Self::prepare_change).
     ///
     /// An existing directory is adopted if it may come from an earlier download: it has that mode,
     /// but for the owner's bits. With `adopt_any`, its mode does not matter.
@@ -232,12 +243,21 @@ impl Entry {
     pub(crate) fn make_dir(&self, mode: u16, adopt_any: bool) -> Result<MadeDir> {
         let writable = |mode: u32| mode & u32::from(MODE_BITS & !SET_ID_BITS) | OWNER_RWX;
         let wanted = writable(mode.into());
+        if self.dir.unlocks_on_change.load(Ordering::Relaxed) && self.stat()?.is_none() {
+            self.dir.make_writable();
+        }
         let is_new = match fs::mkdirat(&self.dir.file, &self.name, Mode::from(wanted)) {
             Ok(()) => true,
             Err(Errno::EXIST) => false,
             Err(e) => return Err(self.error("make the directory", e)),
         };
-        let dir = self.open_dir()?;
+        let (dir, refusal) = match self.open_dir() {
+            Ok(dir) => (dir, None),
+            Err(error) => (
+                self.open_locked_dir().ok_or_else(|| error.clone())?,
+                Some(error),
+            ),
+        };
         let stat = fs::fstat(&dir.file).map_err(|e| self.error("stat it", e))?;
         let found = stat.st_mode & u32::from(MODE_BITS);
         if is_new && found & !u32::from(SET_ID_BITS) != wanted {
@@ -248,9 +268,15 @@ impl Entry {
         let user = rustix::process::geteuid();
         let may_change = user.is_root() || user.as_raw() == stat.st_uid;
         let is_adopted = is_new || may_change && (adopt_any || writable(found) == wanted);
+        if let Some(error) = refusal.filter(|_| !is_adopted) {
+            return Err(error);
+        }
         if is_adopted && !is_new && found & OWNER_RWX != OWNER_RWX {
-            let unlocked = dir.unlock(found);
-            unlocked.map_err(|e| self.error("set the permissions", e))?;
+            dir.unlocks_on_change.store(true, Ordering::Relaxed);
+            // Without the right to search, not even its files can be compared.
+            if found & 0o100 == 0 {
+                dir.make_writable();
+            }
         }
         Ok(MadeDir {
             dir,
@@ -335,6 +361,7 @@ impl Entry {
     pub(crate) fn link_to(&self, first: &OsStr, tag: u64) -> Result<()> {
         let dir = &self.dir.file;
         let part = self.part(tag);
+        self.prepare_change();
         let change = ExitGuard::begin();
         let linked = fs::linkat(dir, first, dir, &part.name, AtFlags::empty());
         linked.map_err(|e| self.error("link it", e))?;
@@ -437,6 +464,8 @@ mod tests {
         let made = Entry::at(&closed).unwrap().make_dir(0o500, false).unwrap();
         let entry = made.dir.entry(&Name::parse("f").unwrap());
         drop(made);
+        assert_eq!(mode(), 0o500);
+        entry.prepare_change();
         assert_eq!(mode(), 0o700);
         drop(entry);
         assert_eq!(mode(), 0o500);

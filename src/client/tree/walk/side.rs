@@ -23,7 +23,7 @@ pub(in crate::tree) struct Side {
     pub(in crate::tree) tolerates_removal: bool,
     /// A local entry must be the one that the walk has seen, wherever its path leads by then.
     pub(in crate::tree) checks_identity: bool,
-    /// Lets the user into own local directories that an earlier copy has closed.
+    /// Lets the user into own local directories that an earlier copy has closed, while the run is in them.
     pub(in crate::tree) unlocks: bool,
     /// Marks the files that were written after this time as recent.
     pub(in crate::tree) started: Option<Instant>,
