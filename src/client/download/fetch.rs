@@ -182,8 +182,6 @@ impl<S: Sink> ChunkFetch<'_, S> {
             if is_stuck
                 && !rpc.pool().waits_for_quorum
                 && let Some(error) = self.ask_state().await.error_of(self.source.range.chunk)
-                // In a later round, an owner that has just met corruption says where it is.
-                && (rounds >= SOLE_OWNER_STRIKES_MAX || !error.is(Reason::ChunkLost))
             {
                 return Err(self.unless_expired(error).await);
             }

@@ -203,6 +203,11 @@ impl Chunks {
         let first = async {
             let store = self.storage.chunk_store();
             store.ensure_readable(fragment).await?;
+            // For the same reason, read all of the range first if the copy is known to be corrupt.
+            if store.is_quarantined(fragment) {
+                let mut all = PieceReader::Range(store.clone(), read.clone());
+                while all.next(piece_bytes_max).await?.is_some() {}
+            }
             let mut pieces = PieceReader::open(store, read, piece_bytes_max).await?;
             let first = pieces.next(piece_bytes_max).await?;
             Ok((pieces, first))
@@ -350,6 +355,7 @@ async fn read_owned(reader: &ChunkReader, range: Range<u64>) -> Result<Bytes> {
 }
 
 /// A range of a local fragment that is to be sent.
+#[derive(Clone)]
 struct LocalRead {
     fragment: FragmentId,
     range: Range<u64>,

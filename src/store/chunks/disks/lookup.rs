@@ -291,6 +291,11 @@ impl ChunkDisks {
         self.sum(ChunkStore::quarantined_count)
     }
 
+    /// Returns whether a copy of the fragment is known to be corrupt.
+    pub fn is_quarantined(&self, id: FragmentId) -> bool {
+        self.sum(|store| store.core.quarantine.contains(&id).into()) > 0
+    }
+
     /// See [`ChunkStore::unreadable_rows`].
     pub fn unreadable_rows(&self) -> u64 {
         self.sum(ChunkStore::unreadable_rows)
