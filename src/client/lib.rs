@@ -181,7 +181,7 @@ pub use handle::{DirtyBuffers, FileHandle, FileSlice, HandleOptions};
 pub use handle::{Follow, Refreshed};
 pub use local::{names, remove_part_files};
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
-pub use mirror::{MirrorOptions, MirrorReport};
+pub use mirror::{MirrorOptions, MirrorReport, PARTIAL_SUFFIX};
 pub use object::{KeyPage, MultipartRef};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use rpc::mutate::op_status_hint;

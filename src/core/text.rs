@@ -1,4 +1,5 @@
 //! Pure: makes text that a user has chosen, such as a file name, safe to show to another user.
+//! Also formats counts.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -64,6 +65,21 @@ pub fn escape_document(text: &str) -> Cow<'_, str> {
         }
     }
     escaped.into()
+}
+
+/// `1 file`, `2 files`.
+#[derive(Clone, Copy)]
+pub struct Count(pub u64, pub &'static str, pub &'static str);
+
+impl fmt::Display for Count {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} {}",
+            self.0,
+            if self.0 == 1 { self.1 } else { self.2 }
+        )
+    }
 }
 
 #[cfg(test)]

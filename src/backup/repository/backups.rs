@@ -6,7 +6,7 @@
 use crate::format::{Manifest, ObjectId};
 use crate::repository::files::{CONCURRENT_REQUESTS, Folder, Repository, StoredFile};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{WallTime, time_in_name};
+use dfs_core::types::{WallTime, time_in_message};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use std::collections::BTreeSet;
@@ -74,8 +74,9 @@ impl BackupList {
         };
         let found = self.backups.iter().rfind(|it| it.manifest.as_of() <= at);
         found.ok_or_else(|| {
-            Error::not_found(format!("no backup is as old as {}", time_in_name(at)))
-                .hint(format!("the oldest is of {}", time_in_name(oldest.as_of())))
+            Error::not_found(format!("no backup is as old as {}", time_in_message(at))).hint(
+                format!("the oldest is of {}", time_in_message(oldest.as_of())),
+            )
         })
     }
 

@@ -9,7 +9,7 @@ use dfs_core::types::{ChunkHash, ClusterId, DfsPath, SnapshotOrigin};
 use dfs_proto::SnapshotInfo;
 
 /// Ends the name of a target's snapshot that lacks entries of the source's.
-pub(super) const PARTIAL_SUFFIX: &str = "-partial";
+pub const PARTIAL_SUFFIX: &str = "-partial";
 
 /// One side of a mirror.
 pub(super) type MirrorEnd<'a> = (ClusterId, &'a DfsPath);

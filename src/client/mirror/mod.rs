@@ -10,4 +10,5 @@ mod history;
 mod report;
 mod run;
 
+pub use history::PARTIAL_SUFFIX;
 pub use report::{MirrorOptions, MirrorReport};

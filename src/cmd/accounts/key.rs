@@ -12,7 +12,7 @@ use dfs_core::config::units::parse_duration;
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, SecretKey, WallTime};
 use dfs_json::{KeyJson, Time};
-use dfs_proto::{ImportedKey, KeyActions, KeyInfo, NewKey};
+use dfs_proto::{ImportedKey, KeyActions, KeyInfo, NewKey, UserInfo};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -58,6 +58,8 @@ pub struct Args {
 enum Verb {
     Create(Create),
     /// List access keys, without their secrets
+    ///
+    /// `(not admin)` marks a key of an administrator that lacks those rights, as a restored one does.
     #[command(after_help = LS_EXAMPLES)]
     Ls {
         /// List only this user's keys
@@ -134,10 +136,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             let now = cx.env.clock.wall();
             let documents = keys.iter().map(|key| KeyJson::new(key, now));
             if cx.json() {
-                cx.out.json(&Vec::from_iter(documents))
-            } else {
-                cx.out.text(table(&keys, now))
+                return cx.out.json(&Vec::from_iter(documents));
             }
+            let mut users = Vec::new();
+            if client.who_am_i().admin && keys.iter().any(|key| !key.scope.admin) {
+                users = client.admin().call(admin::Users).await?;
+            }
+            cx.out.text(table(&keys, &users, now))
         }
         Verb::Check {
             access_key,
@@ -211,7 +216,7 @@ async fn check(id: String, secret_file: &Path, cx: &Context) -> Outcome {
     if cx.json() {
         cx.out.json(&KeyJson::new(&key, now))
     } else {
-        cx.out.text(table(&[key], now))
+        cx.out.text(table(&[key], &[], now))
     }
 }
 
@@ -233,7 +238,7 @@ async fn remove(id: &str, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
     show_done(cx, &format!("removed access key {id}"))
 }
 
-fn table(keys: &[KeyInfo], now: WallTime) -> Table {
+fn table(keys: &[KeyInfo], users: &[UserInfo], now: WallTime) -> Table {
     let mut table = Table::new(&["KEY", "USER", "PREFIX", "ACCESS", "CREATED", "EXPIRES"]);
     for key in keys {
         let scope = &key.scope;
@@ -242,11 +247,18 @@ fn table(keys: &[KeyInfo], now: WallTime) -> Table {
         } else {
             scope.actions.names().join(",")
         };
+        let rights = if scope.admin {
+            ",admin"
+        } else if users.iter().any(|it| it.admin && it.name == key.user) {
+            " (not admin)"
+        } else {
+            ""
+        };
         table.row(vec![
             key.id.clone(),
             key.user.clone(),
             scope.prefix.to_string(),
-            format!("{access}{}", if scope.admin { ",admin" } else { "" }),
+            format!("{access}{rights}"),
             Time::human(key.created).to_string(),
             match scope.expires {
                 None => "never".into(),

@@ -6,6 +6,7 @@ use crate::backup::repository::{KeyFlag, backup_json};
 use crate::output::error::{Failure, Outcome};
 use crate::output::text::Count;
 use crate::support::context::Context;
+use crate::support::operands::past::warn_if_partial;
 use crate::support::progress::Bar;
 use crate::support::runtime::shutdown::interrupted;
 use crate::support::runtime::signals::stop_signal;
@@ -74,6 +75,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     if let Some(name) = &args.snapshot {
         path = path.snapshot(&Name::parse(name)?)?;
     }
+    warn_if_partial(&path);
     let options = CreateOptions {
         path,
         excludes: args.exclude,

@@ -88,7 +88,8 @@ pub struct Args {
     lock: LockFlag,
     /// A local directory or s3://BUCKET/PREFIX
     repo: String,
-    /// A backup's id, a unique prefix of it, or `latest`
+    /// A backup's id, a unique prefix of it, or `latest`, which is refused if that backup may lack files
+    /// that an earlier one has, because of exclusions or failures
     id: String,
     /// A local path, dfs:/PATH, or - to write one file to standard output
     #[arg(value_name = "DST")]

@@ -4,7 +4,7 @@
 use dfs_core::types::Kind;
 use std::fmt;
 
-pub use dfs_core::text::Escaped;
+pub use dfs_core::text::{Count, Escaped};
 
 /// `-rw-r--r--`, `drwxr-xr-x`, with the set-id and sticky bits as `ls` shows them.
 #[derive(Clone, Copy)]
@@ -41,21 +41,6 @@ impl fmt::Display for ModeString {
             }
         }
         f.write_str(std::str::from_utf8(&text).expect("the letters are ASCII"))
-    }
-}
-
-/// `1 file`, `2 files`.
-#[derive(Clone, Copy)]
-pub struct Count(pub u64, pub &'static str, pub &'static str);
-
-impl fmt::Display for Count {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} {}",
-            self.0,
-            if self.0 == 1 { self.1 } else { self.2 }
-        )
     }
 }
 

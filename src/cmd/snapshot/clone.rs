@@ -5,6 +5,7 @@ use crate::args::paths;
 use crate::output::error::Outcome;
 use crate::snapshot::shared::JobsFlag;
 use crate::support::context::Context;
+use crate::support::operands::past::warn_if_partial;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_dry_run, show_tree, tree_outcome};
 use dfs_core::types::{DfsPath, Name};
@@ -41,6 +42,7 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let dir = DfsPath::parse(&args.path)?;
     let name = Name::parse(&args.name)?;
+    warn_if_partial(&dir.snapshot(&name)?);
     let target = DfsPath::parse(&args.target)?;
     let options = args.jobs.options(cx, args.dry_run);
     let client = cx.connect_to_change(&args.lock, [&target]).await?;

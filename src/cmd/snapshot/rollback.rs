@@ -6,6 +6,7 @@ use crate::output::error::Outcome;
 use crate::snapshot::shared::{JobsFlag, show_snapshot};
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
+use crate::support::operands::past::warn_if_partial;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_sync, sync_outcome};
 use dfs_core::types::{DfsPath, Name};
@@ -43,6 +44,7 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let dir = DfsPath::parse(&args.path)?;
     let name = Name::parse(&args.name)?;
+    warn_if_partial(&dir.snapshot(&name)?);
     let dry_run = args.confirm.dry_run;
     let client = cx.connect_to_change(&args.lock, [&dir]).await?;
     if !dry_run && args.confirm.shows_action() {

@@ -64,12 +64,16 @@ impl SnapshotOrigin {
     }
 }
 
-/// Formats a time for the name of a snapshot: `2027-01-31T120000Z`, in UTC. Times outside the years
-/// 1970 to 9999 are clamped.
+/// Formats a time for the name of a snapshot: `2027-01-31T120000Z`.
 pub fn time_in_name(time: WallTime) -> String {
+    time_in_message(time).replace(':', "")
+}
+
+/// Formats a time as `2027-01-31T12:00:00Z`, in UTC. Times outside the years 1970 to 9999 are clamped.
+pub fn time_in_message(time: WallTime) -> String {
     let seconds = (time.0 / 1_000).clamp(0, UNIX_SECONDS_MAX).unsigned_abs();
     let text = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds));
-    text.to_string().replace(':', "")
+    text.to_string()
 }
 
 /// A kind of copy of a directory outside the cluster. Stored by position: append only.

@@ -3,6 +3,7 @@
 use crate::cluster::reported::ReportsByGroup;
 use crate::status::component::{CachedShardStats, HeartbeatState, Status};
 use dfs_core::error::Result;
+use dfs_core::text::Count;
 use dfs_core::types::{Extensions, GroupId, LogIndex, ReplicaId};
 use dfs_proto::{NodeHeartbeat, NodeReport, ReplicaReport};
 use std::collections::BTreeSet;
@@ -259,12 +260,14 @@ impl Status {
         }
         let corrupt = self.storage.chunk_store().quarantined_count();
         if corrupt > 0 {
-            corruption.push(format!("{corrupt} stored chunks are corrupt"));
+            let chunks = Count(corrupt, "stored chunk is", "stored chunks are");
+            corruption.push(format!("{chunks} corrupt"));
         }
         let unreadable = self.storage.chunk_store().unreadable_rows();
         if unreadable > 0 {
+            let rows = Count(unreadable, "corrupt row", "corrupt rows");
             corruption.push(format!(
-                "{unreadable} rows of its pack index are corrupt, and their chunks count as \
+                "its pack index has {rows}, whose chunks count as \
                  missing; restart the node to rebuild the index"
             ));
         }

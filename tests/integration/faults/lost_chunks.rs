@@ -37,8 +37,7 @@ fn a_lost_chunk_file_is_reported_and_repaired_by_a_put() {
     });
     let reasons = node.dfs(&["--json", "status"]).json()["reasons"].to_string();
     assert!(
-        reasons
-            .contains("chunks that files need are missing on every node that responds (1 copies)"),
+        reasons.contains("chunks that files need are missing on every node that responds (1 copy)"),
         "{reasons}"
     );
     assert_ne!(node.dfs(&["fsck"]).status, 0);

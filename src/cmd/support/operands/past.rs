@@ -2,15 +2,12 @@
 
 use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
-use dfs_client::{Client, PastPath};
+use dfs_client::{Client, PARTIAL_SUFFIX};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Name, SnapshotOrigin, WallTime};
 use dfs_json::values::parse_past_time;
 use dfs_json::{ChosenSnapshotJson, Time};
 use std::collections::BTreeMap;
-
-/// Ends the name of a mirror's snapshot in which some entries have failed.
-const PARTIAL_SUFFIX: &str = "-partial";
 
 /// `--at` of a command that reads paths.
 #[derive(clap::Args)]
@@ -67,7 +64,9 @@ impl Past {
             let found = found.ok_or_else(|| no_snapshot(time, history.oldest()).at(path))?;
             let created = found.snapshot.attrs.created;
             if self.snapshots.insert(found.root.clone(), created).is_none() {
-                announce(cx, &found)?;
+                let (root, time) = (&found.root, Time::human(created));
+                cx.advise(format_args!("reading the snapshot {root} of {time}"))?;
+                warn_if_partial(root);
             }
             resolved.push(found.path);
         }
@@ -92,16 +91,15 @@ impl Past {
     }
 }
 
-fn announce(cx: &Context, PastPath { root, snapshot, .. }: &PastPath) -> Outcome {
-    let created = Time::human(snapshot.attrs.created);
-    cx.advise(format_args!("reading the snapshot {root} of {created}"))?;
-    let name = snapshot.name.as_str();
+/// Warns, also with `--quiet`, if a path is in a snapshot of a mirror's run in which entries have failed.
+pub fn warn_if_partial(path: &DfsPath) {
+    let snapshot = path.split_snapshot().and_then(|it| it.name);
+    let name = snapshot.as_ref().map_or("", Name::as_str);
     if name.starts_with(SnapshotOrigin::Mirror.as_str()) && name.ends_with(PARTIAL_SUFFIX) {
         print_note(format_args!(
-            "warning: {root} is incomplete, because its mirror could not copy some entries"
+            "warning: {path} is incomplete, because its mirror could not copy some entries"
         ));
     }
-    Ok(())
 }
 
 fn no_snapshot(time: WallTime, oldest: Option<WallTime>) -> Error {

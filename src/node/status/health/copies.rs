@@ -5,6 +5,7 @@ use crate::cluster::liveness::rejects_chunks;
 use crate::cluster::topology::exposure::chunks_with;
 use crate::status::health::checks::{Facts, critical, warning};
 use dfs_core::limits::COPIES;
+use dfs_core::text::Count;
 use dfs_core::types::{NodeId, Redundancy};
 use dfs_proto::{HealthCheck, LostFile, LostFiles, NodeState, RingHealth, VersionState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,17 +106,18 @@ fn check_lost(facts: &Facts<'_>, lost: u64, checks: &mut Vec<HealthCheck>) -> Ve
             all.extend(heartbeat.lost_files.files.iter().cloned());
         }
     }
+    let lost = Count(lost, "copy", "copies");
     let is_current = |file: &LostFile| file.state == VersionState::Current;
     checks.push(if is_complete && !all.files.iter().any(is_current) {
         let what = format!(
-            "chunks are lost ({lost} copies), but only old versions, removed files, snapshots or \
+            "chunks are lost ({lost}), but only old versions, removed files, snapshots or \
                  uploads need them"
         );
         let hint = "this ends when they expire, or when the same content is put again";
         warning("data_lost", "", what, hint)
     } else {
         let what = format!(
-            "data is lost: chunks that files need {} that responds ({lost} copies)",
+            "data is lost: chunks that files need {} that responds ({lost})",
             describe_absence(facts)
         );
         let hint = "`dfs fsck --quick` lists the files; run `dfs repair --from REPO` with a \
@@ -132,9 +134,9 @@ fn check_missing(facts: &Facts<'_>, ring: RingHealth, checks: &mut Vec<HealthChe
     let unavailable = counts.fold(0, u64::saturating_add);
     if unavailable > 0 {
         let what = format!(
-            "chunks that files need {} that is up ({unavailable} copies); nodes that are offline \
-             may have them",
-            describe_absence(facts)
+            "chunks that files need {} that is up ({}); nodes that are offline may have them",
+            describe_absence(facts),
+            Count(unavailable, "copy", "copies")
         );
         let hint = "start the nodes that are offline; `dfs fsck --quick` lists the files";
         checks.push(critical(
@@ -153,13 +155,15 @@ fn check_missing(facts: &Facts<'_>, ring: RingHealth, checks: &mut Vec<HealthChe
     let blocked = blocked.map(|it| it.missing.saturating_sub(it.lost));
     let blocked = blocked.fold(0, u64::saturating_add).min(missing);
     if blocked > 0 {
-        let what = format!("{blocked} copies of chunks are missing on nodes that take no new data");
+        let blocked = Count(blocked, "copy of a chunk is", "copies of chunks are");
+        let what = format!("{blocked} missing on nodes that take no new data");
         let hint = "free space on those nodes, give them a working disk, or lower their weight";
         checks.push(warning("under_replicated", "", what, hint));
     }
     let missing = missing - blocked;
     if missing > 0 {
-        let what = format!("{missing} copies of chunks are missing and being re-replicated");
+        let missing = Count(missing, "copy of a chunk is", "copies of chunks are");
+        let what = format!("{missing} missing and being re-replicated");
         checks.push(warning("under_replicated", "", what, WAIT_HINT));
     }
 }

@@ -398,7 +398,7 @@ fn bit_rot_in_the_pack_index_is_reported_as_corruption() {
             .confirm_locally(vec![hash.into()], ChunkCheck::Known)
             .await;
         assert_eq!(held.unwrap(), [None], "the request still succeeds");
-        assert!(reported().contains("1 rows of its pack index are corrupt"));
+        assert!(reported().contains("its pack index has 1 corrupt row,"));
         process.assert_no_failures();
         process.stop();
     });
