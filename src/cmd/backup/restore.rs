@@ -151,7 +151,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
         if args.accounts && report.is_ok() {
             let restored = dfs_backup::restore_keys(&client, &repository, &backup.manifest, false);
-            restored_keys = restored.await?;
+            report = restored.await.map(|keys| restored_keys = keys).and(report);
             restored_keys.failures.iter().for_each(|it| bar.failed(it));
         }
         report
@@ -214,12 +214,15 @@ async fn dry_run(
     let into_dir = args.target.as_bytes().ends_with(b"/");
     let bar = Bar::for_changes(cx, true);
     let mut accounts = Vec::new();
+    let mut failed_keys = 0;
     let report = if let Some(remote) = remote {
         let client = cx.connect_to_change(&args.lock, [&remote]).await?;
         if args.accounts {
             accounts = dfs_backup::planned_account_changes(&client, manifest).await?;
             let planned = dfs_backup::restore_keys(&client, repository, manifest, true).await?;
             accounts.extend(keys::planned(&planned));
+            planned.failures.iter().for_each(|it| bar.failed(it));
+            failed_keys = planned.failures.len() as u64;
         }
         source
             .write_to_cluster(&client, remote, into_dir, &bar)
@@ -230,7 +233,8 @@ async fn dry_run(
             .await
     };
     bar.finish()?;
-    let report = report?;
+    let mut report = report?;
+    report.failed += failed_keys;
     if cx.json() {
         cx.out.json(&RestoreDryRunJson {
             sync: SyncJson(&report),

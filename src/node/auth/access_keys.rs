@@ -208,7 +208,7 @@ impl Auth {
     ) -> Result<KeyInfo> {
         caller.ensure_admin("restore access keys")?;
         let ExportedKey {
-            info,
+            mut info,
             secret,
             parent,
         } = key;
@@ -222,7 +222,6 @@ impl Auth {
         if let Some((owner, _)) = known.filter(|(owner, _)| *owner != info.user) {
             return Err(key_exists(&id, &format!("for {owner}")));
         }
-        let mut info = info;
         info.scope.admin = false;
         info.created = info.created.min(self.env.clock.wall());
         let (stored, stored_secret) = self.store_access_key(info, Some(&secret), parent).await?;

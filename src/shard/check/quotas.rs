@@ -35,7 +35,7 @@ impl Check<'_> {
             self.problem("the directories with quotas and their index do not agree".to_owned());
         }
         self.monitored_dirs.sort_unstable();
-        if batch.monitored_dirs(Inode(0), usize::MAX)? != self.monitored_dirs {
+        if batch.monitored_dirs(usize::MAX)? != self.monitored_dirs {
             self.problem("the monitored directories and their index do not agree".to_owned());
         }
         let Some(counts) = batch.header().owner_counts() else {

@@ -5,13 +5,10 @@ use crate::state::caller::Caller;
 use crate::state::permission::{ancestors_of_root, enforce, require, verdict};
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
-use dfs_access::{Action, Details, DocumentKind, PublicObject, Rule, Subject, User};
+use dfs_access::{Action, Details, Document, DocumentKind, PublicObject, Rule, Subject, User};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, FileInfo, PolicyAction};
 use dfs_proto::NewPublicAcl;
-
-/// The groups that the author of a copied ACL may have, because its version stores them.
-const AUTHOR_GROUPS_MAX: usize = 1_024;
 
 /// Returns the field that publishes a subject, if the caller may. The subject of a new content is its name.
 pub(crate) fn publish(
@@ -97,7 +94,7 @@ pub(crate) fn set_author(
         details,
     )?;
     let public = file.attrs.extensions.get::<PublicObject>();
-    let public = public.filter(|_| author.groups.len() <= AUTHOR_GROUPS_MAX);
+    let public = public.filter(|_| author.groups.len() <= Document::AUTHOR_GROUPS_MAX);
     file.attrs.extensions.set(&PublicObject {
         author: author.clone(),
         ..public.ok_or(Reason::Invalid(Invalid::Payload))?

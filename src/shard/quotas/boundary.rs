@@ -109,7 +109,7 @@ impl ChildQuotas {
                 records.push((index_key(dir), Some(Bytes::new())));
             }
         }
-        for dir in batch.monitored_dirs(Inode(0), usize::MAX)? {
+        for dir in batch.monitored_dirs(usize::MAX)? {
             if has_left(batch, dir)? {
                 batch.delete(monitored_key(dir));
                 records.push((monitored_key(dir), Some(Bytes::new())));

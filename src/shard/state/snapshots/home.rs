@@ -12,7 +12,7 @@ use crate::state::snapshots::table;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, Inode, Name};
+use dfs_core::types::{DfsPath, Name};
 use dfs_proto::{DirSnapshots, ScheduleSetting, SnapshotInfo};
 use dfs_store::KeyspaceRead;
 
@@ -89,7 +89,7 @@ pub fn listing(view: &dyn KeyspaceRead) -> Result<DirSnapshots> {
 pub fn monitored(view: &dyn KeyspaceRead) -> Result<Vec<(DfsPath, DirSnapshots)>> {
     let batch = &mut WriteBatch::new(view)?;
     let mut found = Vec::new();
-    for inode in batch.monitored_dirs(Inode(0), usize::MAX)? {
+    for inode in batch.monitored_dirs(usize::MAX)? {
         if let Some(dir) = resolve::live_dir(batch, inode)? {
             let path = DfsPath::parse(&format!("{}/{}", batch.prefix()?, dir.path))?;
             found.push((path, batch.dir(inode)?.listed_copies()));

@@ -94,17 +94,16 @@ impl WriteBatch<'_> {
         Ok(delta)
     }
 
-    /// Returns up to `limit` directories of the index of monitored ones, from this inode on. They
-    /// may be in the trash.
-    pub(crate) fn monitored_dirs(&self, from: Inode, limit: usize) -> Result<Vec<Inode>> {
-        let rows = self.collect(&MONITORED, &monitored_key(from), limit)?;
+    /// Returns up to `limit` directories of the index of monitored ones. They may be in the trash.
+    pub(crate) fn monitored_dirs(&self, limit: usize) -> Result<Vec<Inode>> {
+        let rows = self.collect(&MONITORED, &MONITORED, limit)?;
         let inode = |key: &Bytes| Ok(Inode(keys::split_last_number(key)?.1));
         rows.iter().map(|(key, _)| inode(key)).collect()
     }
 
     /// Returns whether an ordinary user may add a monitored directory.
     pub(crate) fn may_monitor_more(&self) -> Result<bool> {
-        Ok(self.monitored_dirs(Inode(0), MONITORED_DIRS_MAX)?.len() < MONITORED_DIRS_MAX)
+        Ok(self.monitored_dirs(MONITORED_DIRS_MAX)?.len() < MONITORED_DIRS_MAX)
     }
 
     /// Raises a directory's version, and sets its mtime and ctime if `modified` is given. Returns
