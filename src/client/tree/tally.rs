@@ -71,7 +71,6 @@ impl<'a> Tally<'a> {
     /// Like [`announce`](Self::announce), for a rename.
     pub(super) fn announce_rename(&self, from: &DfsPath, to: &DfsPath) {
         if self.rules.dry_run {
-            self.list_planned();
             self.count(TreeChange::Rename);
         }
         self.progress.planned_rename(relative(from), relative(to));

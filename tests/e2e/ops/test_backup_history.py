@@ -438,6 +438,8 @@ def test_an_application_goes_on_after_all_nodes_were_erased(new_cluster, tmp_pat
             assert f"restored access key {key.access_key} of app" in notes
             assert f"{old.admin_key.access_key} of admin, without its administrator's rights" in notes
             assert service_of(new, key) == service
+        marked = [it for it in new.dfs("key", "ls").stdout.decode().splitlines() if "(not admin)" in it]
+        assert old.admin_key.access_key in str(marked) and key.access_key not in str(marked)
 
     s3 = new.s3(node=1, key=key)
     held, retained = (

@@ -142,7 +142,8 @@ def test_a_backup_counts_at_the_time_of_its_snapshot(subject):
     result = subject.restore(subject.work / "then", "--at", time)
     assert read_tree(subject.work / "then") == old
     assert json.loads(result.stdout)["backup"] == backup["id"] and backup["id"] in result.stderr.decode()
-    assert b"the oldest is of" in subject.restore(subject.work / "x", "--at", "1d", status=3).stderr
+    error = subject.restore(subject.work / "x", "--at", "1d", status=3).stderr.decode()
+    assert f"the oldest is of {time[:19]}Z" in error
     subject.restore(subject.work / "x", "--at", time, backup=backup["id"], status=2)
 
 

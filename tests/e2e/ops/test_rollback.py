@@ -180,6 +180,12 @@ def test_a_mirror_records_a_run_that_lacks_an_entry_and_completes_it_later(sites
     names = [it["name"] for it in there.json("snapshot", "ls", top)["snapshots"]]
     [partial] = [it for it in names if it.endswith("-partial")]
     assert there.dfs("cat", f"{top}/.snap/{partial}/second").stdout == b"second"
+    for command in [
+        ["snapshot", "rollback", "-n", top, partial],
+        ["snapshot", "clone", "-n", top, partial, f"{top}-clone"],
+        ["backup", "create", "--snapshot", partial, top, there.dir / "of-partial"],
+    ]:
+        assert f"{partial} is incomplete" in there.dfs(*command).stderr.decode()
 
     there.dfs("user", "add", "newcomer")
     mirror(sites, top)

@@ -64,8 +64,9 @@ impl Past {
             let found = found.ok_or_else(|| no_snapshot(time, history.oldest()).at(path))?;
             let created = found.snapshot.attrs.created;
             if self.snapshots.insert(found.root.clone(), created).is_none() {
-                let (root, time) = (&found.root, Time::human(created));
-                cx.advise(format_args!("reading the snapshot {root} of {time}"))?;
+                let root = &found.root;
+                let created = Time::human(created);
+                cx.advise(format_args!("reading the snapshot {root} of {created}"))?;
                 warn_if_partial(root);
             }
             resolved.push(found.path);
