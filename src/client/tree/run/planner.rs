@@ -136,7 +136,7 @@ impl Copier<'_> {
             _ if dir.is_skipped() => None,
             _ if error.is_some() => error,
             None => {
-                self.is_held(&dir.parent, pair).then(skip);
+                self.must_stay(&dir.parent, pair).then(skip);
                 None
             }
             Some(source) if !self.mapper.keeps(source.kind) => {

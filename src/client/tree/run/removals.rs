@@ -28,7 +28,7 @@ impl Copier<'_> {
                 self.deferred.lock().removals.push(item);
                 return Ok(None);
             }
-            Removals::Last => self.is_held(&item.scope, &item.pair),
+            Removals::Last => self.must_stay(&item.scope, &item.pair),
         };
         if stays {
             update(&item.scope, |dir| dir.is_occupied = true);
@@ -42,12 +42,12 @@ impl Copier<'_> {
     }
 
     /// Returns whether an entry must stay, because the source may have it under a path that has failed.
-    pub(super) fn is_held(&self, scope: &Scope, pair: &Pair) -> bool {
-        let is_held = self.may_lack_replacement(scope, pair);
-        if is_held {
+    pub(super) fn must_stay(&self, scope: &Scope, pair: &Pair) -> bool {
+        let must_stay = self.may_lack_replacement(scope, pair);
+        if must_stay {
             note_stale_entry(scope);
         }
-        is_held
+        must_stay
     }
 
     fn may_lack_replacement(&self, scope: &Scope, pair: &Pair) -> bool {
@@ -74,7 +74,7 @@ impl Copier<'_> {
         }
     }
 
-    /// Tells [`is_held`](Self::is_held) what a base that the target does not match has at these paths.
+    /// Tells [`must_stay`](Self::must_stay) what a base that the target does not match has at these paths.
     pub(super) async fn look_up_in_base(&self, steps: &mut [Step]) -> Result<()> {
         let base = self.base.filter(|it| !it.is_complete);
         let Some(base) = base.filter(|_| self.tally.may_be_missing(None)) else {
