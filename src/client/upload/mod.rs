@@ -20,16 +20,13 @@
 //! From the top layer down:
 //! - `copy`: copies, concatenations and restores, all by reference
 //! - `rename`: moves a file by a copy and a removal, where versioning forbids a rename
-//! - `history/`: restores the versions of one name; `compare`: whether a file is the copy of a restored one
 //! - `write/`: one write of a command, under its operation id
 //! - `pipeline/`: stores and commits content; objects and file handles use it directly
 //! - `source/`: cuts bytes into parts
 //! - `options`: the settings of a command; `attrs`: the attributes that a copy keeps
 
 pub(crate) mod attrs;
-pub(crate) mod compare;
 pub(crate) mod copy;
-pub(crate) mod history;
 pub(crate) mod options;
 pub(crate) mod pipeline;
 pub(crate) mod rename;

@@ -3,13 +3,16 @@
 //! - `dirs`, `files`: a cluster; `commit`: its requests and their operation ids; `cluster`: their state
 //! - `transfer`: content from another cluster; `verify`: compares content
 //! - `markers`: the keys `d/` of S3; `objects`: public ACLs and histories
+//! - `history/`: restores the versions of one name; `compare`: whether a file is the copy of a restored one
 //! - `local`: a local directory; `local_restore`: its content from a backup
 //! - `traits`: what both targets do
 
 mod cluster;
 mod commit;
+mod compare;
 mod dirs;
 mod files;
+mod history;
 mod local;
 mod local_restore;
 mod markers;

@@ -7,7 +7,7 @@ use crate::tree::entry::TreeEntry;
 use crate::tree::keep::Property;
 use crate::tree::target::cluster::{AclChange, ClusterTarget, ContentSource, SINGLE_REQUESTS_MAX};
 use crate::tree::target::files::restored_of;
-use crate::upload::history::HistoryOptions;
+use crate::tree::target::history::HistoryOptions;
 use dfs_access::{CannedAcl, PublicObject};
 use dfs_core::error::Result;
 use dfs_core::types::ETag;

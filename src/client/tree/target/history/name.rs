@@ -4,8 +4,8 @@ use crate::api::error::is_transient;
 use crate::transfer::report::HistoryReport;
 use crate::transfer::restore::{RestoreEntry, RestoreHistory, differs_error};
 use crate::transfer::version_attrs::{PublicAcl, VersionAttrs};
-use crate::upload::compare::is_copy;
-use crate::upload::history::version::{Position, VersionWriter};
+use crate::tree::target::compare::is_copy;
+use crate::tree::target::history::version::{Position, VersionWriter};
 use dfs_access::{Ancestors, Superseded, mode_within};
 use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
 use dfs_core::types::{
