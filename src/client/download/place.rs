@@ -88,12 +88,14 @@ impl<'a> Download<'a> {
 
     /// Selects the attributes that the options ask for.
     fn attributes(&self, attrs: &Attrs, xattrs: Xattrs) -> Attributes {
+        let rpc = &self.client.rpc;
+        let (reader, group) = rpc.with_hello(|hello| (hello.user.0, hello.group.0));
         if !self.options.archive {
-            Attributes::basic(attrs, self.client.rpc.with_hello(|hello| hello.user.0))
+            Attributes::basic(attrs, reader)
         } else if self.options.force {
-            Attributes::all(attrs, xattrs).replacing_xattrs()
+            Attributes::all(attrs, xattrs, group).replacing_xattrs()
         } else {
-            Attributes::all(attrs, xattrs)
+            Attributes::all(attrs, xattrs, group)
         }
     }
 

@@ -3,6 +3,7 @@
 
 use crate::local::entry::{Dir, Entry};
 use crate::local::error::local_io_error;
+use crate::transfer::owners::mode_without_group;
 use crate::transfer::report::NotKept;
 use dfs_access::{AclKind, Acls};
 use dfs_core::error::Result;
@@ -23,6 +24,8 @@ pub(crate) struct Attributes {
     mtime: Timestamp,
     /// `None` also drops the set-id bits, which must not pass to another owner.
     owner: Option<(Uid, Gid)>,
+    /// The mode instead, if the entry cannot get that group.
+    mode_without_group: u16,
     xattrs: Xattrs,
     /// `None`: the entry keeps those that it has inherited.
     acls: Option<Acls>,
@@ -47,12 +50,17 @@ pub(super) enum Inode<'a> {
 }
 
 impl Attributes {
-    /// Selects all attributes.
-    pub(crate) fn all(attrs: &Attrs, xattrs: Xattrs) -> Attributes {
+    /// Selects all attributes. The local user's group may get the rights of `readers_group`.
+    pub(crate) fn all(attrs: &Attrs, xattrs: Xattrs, readers_group: Gid) -> Attributes {
         Attributes {
             mode: attrs.mode,
             mtime: attrs.mtime,
             owner: Some((attrs.uid, attrs.gid)),
+            mode_without_group: if attrs.gid == readers_group {
+                attrs.mode
+            } else {
+                mode_without_group(attrs.mode)
+            },
             xattrs,
             acls: Some(Acls::of(attrs)),
             removes_other_xattrs: false,
@@ -73,7 +81,7 @@ impl Attributes {
                 xattrs: u64::from(attrs.xattrs.is_some() || !acls.is_empty()),
                 ..NotKept::default()
             },
-            ..Attributes::all(attrs, Xattrs::default())
+            ..Attributes::all(attrs, Xattrs::default(), attrs.gid)
         }
     }
 
@@ -101,20 +109,25 @@ impl Attributes {
     /// extended attributes, which need write permission. Keeps the set-id bits in `inherited`.
     pub(super) fn apply(&self, inode: Inode<'_>, inherited: u16) -> io::Result<NotKept> {
         let mut not_kept = self.left_out;
-        let has_owner = match self.owner {
+        let (has_owner, has_group) = match self.owner {
             Some((uid, gid)) => inode.set_owner(uid, gid)?,
-            None => false,
+            None => (false, false),
         };
-        not_kept.owners += u64::from(self.owner.is_some() && !has_owner);
-        let has_xattrs = self.apply_xattrs(inode)?;
-        let has_acls = self.apply_acls(inode);
-        not_kept.xattrs += u64::from(!has_xattrs || !has_acls);
-        let mut mode = if has_owner {
+        let wanted = if has_group || self.owner.is_none() {
             self.mode
         } else {
-            self.mode & !SET_ID_BITS | inherited & SET_ID_BITS
+            self.mode_without_group
         };
-        not_kept.set_id_bits += u64::from(self.mode & !mode != 0);
+        not_kept.owners += u64::from(self.owner.is_some() && !has_owner);
+        let has_xattrs = self.apply_xattrs(inode, wanted)?;
+        let has_acls = self.apply_acls(inode, wanted);
+        not_kept.xattrs += u64::from(!has_xattrs || !has_acls);
+        let mut mode = if has_owner {
+            wanted
+        } else {
+            wanted & !SET_ID_BITS | inherited & SET_ID_BITS
+        };
+        not_kept.set_id_bits += u64::from(wanted & !mode != 0);
         if !has_acls {
             mode = self.plain_mode(mode);
         }
@@ -130,12 +143,12 @@ impl Attributes {
     }
 
     /// Returns whether the entry has the right ACLs now. May change its mode.
-    fn apply_acls(&self, inode: Inode<'_>) -> bool {
+    fn apply_acls(&self, inode: Inode<'_>, mode: u16) -> bool {
         let Some(acls) = &self.acls else {
             return true;
         };
         let present = inode.xattr_names().unwrap_or_default();
-        let results = AclKind::ALL.map(|kind| match acls.complete(kind, self.mode) {
+        let results = AclKind::ALL.map(|kind| match acls.complete(kind, mode) {
             Some(acl) => inode.set_xattr(kind.xattr(), &acl.to_xattr()),
             None if present.contains(kind.xattr()) => inode.remove_xattr(kind.xattr()),
             None => Ok(()),
@@ -144,7 +157,7 @@ impl Attributes {
     }
 
     /// Returns whether the entry has the right extended attributes now. May change its mode.
-    fn apply_xattrs(&self, inode: Inode<'_>) -> io::Result<bool> {
+    fn apply_xattrs(&self, inode: Inode<'_>, mode: u16) -> io::Result<bool> {
         let present = if self.removes_other_xattrs {
             inode.xattr_names()?
         } else {
@@ -160,7 +173,7 @@ impl Attributes {
             return Ok(true);
         }
         // An existing entry may be read-only.
-        let mode = self.plain_mode(self.mode) & !SET_ID_BITS;
+        let mode = self.plain_mode(mode) & !SET_ID_BITS;
         inode.set_mode(Mode::from(u32::from(mode)) | Mode::WUSR)?;
         let mut is_complete = true;
         for name in others {
@@ -190,22 +203,19 @@ impl Dir {
 }
 
 impl Inode<'_> {
-    /// Returns false if this process may not give the file away. It may still set the group.
-    fn set_owner(self, uid: Uid, gid: Gid) -> io::Result<bool> {
+    /// Returns whether this process could set both the owner and the group, and whether the group.
+    fn set_owner(self, uid: Uid, gid: Gid) -> io::Result<(bool, bool)> {
         // chown(2) reads this id as "unchanged".
         if uid.0 == u32::MAX || gid.0 == u32::MAX {
-            return Ok(false);
+            return Ok((false, false));
         }
         let (Inode::Open(file) | Inode::Special { file, .. }) = self;
         let gid = Some(fs::Gid::from_raw(gid.0));
         let chown = |uid| fs::chownat(file, "", uid, gid, AtFlags::EMPTY_PATH);
         match chown(Some(fs::Uid::from_raw(uid.0))) {
-            Ok(()) => Ok(true),
+            Ok(()) => Ok((true, true)),
             // `EINVAL`: the user namespace has no such id.
-            Err(Errno::PERM | Errno::INVAL | Errno::NOTSUP) => {
-                let _ = chown(None);
-                Ok(false)
-            }
+            Err(Errno::PERM | Errno::INVAL | Errno::NOTSUP) => Ok((false, chown(None).is_ok())),
             Err(e) => Err(e),
         }
     }
@@ -284,6 +294,7 @@ impl Attributes {
             mode,
             mtime: Timestamp::new(-86_400, 5).expect("less than a second"),
             owner: None,
+            mode_without_group: mode,
             xattrs: Xattrs::default(),
             acls: None,
             removes_other_xattrs: false,

@@ -1,7 +1,8 @@
 //! Finds changes of a mirror's target that the mirror has not made. Only the entries that differ
 //! from the target's base are read, and each must be a copy of that entry in a snapshot of the source.
 
-use crate::tree::attrs::{AttrMapper, GROUP_RIGHTS, SHARED_RIGHTS};
+use crate::transfer::owners::mode_without_group;
+use crate::tree::attrs::{AttrMapper, SHARED_RIGHTS};
 use crate::tree::compare::{attrs_of, is_dir, is_implicit, may_be_copy, own_policy};
 use crate::tree::remote::RemoteTree;
 use crate::tree::run::Base;
@@ -171,9 +172,10 @@ impl<'a> TargetCheck<'a> {
             .mapper
             .wanted(attrs_of(original), original.kind(), original_xattrs)
             .changes;
-        if !self.mapper.is_admin {
-            // A copy that is not certain to get its group gives that group less.
-            wanted.mode.set &= attrs_of(copy).mode | !GROUP_RIGHTS;
+        // A copy that is not certain to get its group has fewer rights.
+        let narrowed = mode_without_group(wanted.mode.set);
+        if !self.mapper.is_admin && (narrowed ^ attrs_of(copy).mode) & SHARED_RIGHTS == 0 {
+            wanted.mode.set = narrowed;
         }
         let mut temporary_bits = self.mapper.missing_rights(wanted.mode.set);
         let has_content = match (copy, original) {

@@ -7,6 +7,13 @@ use dfs_proto::Accounts;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+/// Returns the mode for a copy that has another group. A user may be in either group or in both, so its
+/// group and all other users get only the rights that both had.
+pub(crate) fn mode_without_group(mode: u16) -> u16 {
+    let shared = mode >> 3 & mode & 0o7;
+    mode & !0o077 | shared << 3 | shared
+}
+
 /// Matches users and groups by name. An id without a name keeps its number.
 pub(crate) struct OwnerMap {
     users: IdMap<Uid>,

@@ -2,22 +2,21 @@
 
 use crate::client::Client;
 use crate::transfer::owners::OwnerMap;
+use crate::transfer::restore::RestoreEntry;
 use crate::transfer::version_attrs::S3Attrs;
 use crate::tree::directory::Scope;
 use crate::tree::entry::TreeEntry;
-use crate::tree::keep::{Keep, Property, Verb};
-use crate::upload::attrs::{CopiedAttrs, Fidelity};
+use crate::tree::keep::{Keep, Property};
+use crate::upload::attrs::{CopiedAttrs, Fidelity, accounts_and_own_groups};
 use dfs_access::{AclChanges, Acls};
 use dfs_core::error::Result;
 use dfs_core::types::{Attrs, DfsPath, FileInfo, Gid, Kind, SET_ID_BITS, Uid, Xattrs};
-use dfs_proto::call::admin;
 use dfs_proto::{Accounts, AttrChanges, ModeChange, XattrChange};
 
 /// The owner's read, write and search permission.
 pub(super) const OWNER_RIGHTS: u16 = 0o700;
 /// The permission bits of the group and of all other users.
 pub(crate) const SHARED_RIGHTS: u16 = 0o077;
-pub(crate) const GROUP_RIGHTS: u16 = 0o070;
 
 /// Maps the attributes of a source to those that the target's user can give to a copy.
 pub(crate) struct AttrMapper {
@@ -52,15 +51,9 @@ impl AttrMapper {
         source: Option<&Accounts>,
         target: &Client,
     ) -> Result<AttrMapper> {
-        let (accounts, caller) = tokio::try_join!(
-            target.fs().all_account_names(),
-            target.admin().call(admin::WhoAmI),
-        )?;
-        let accounts = Accounts::from(accounts);
-        let groups = accounts.groups.iter();
-        let own_groups = groups.filter(|(_, name)| caller.groups.contains(name));
+        let (accounts, own_groups) = accounts_and_own_groups(target).await?;
         Ok(AttrMapper {
-            own_groups: own_groups.map(|(gid, _)| *gid).collect(),
+            own_groups,
             owners: OwnerMap::new(source.unwrap_or(&accounts), &accounts),
             ..AttrMapper::by_number(keep, Some(target))
         })
@@ -106,10 +99,7 @@ impl AttrMapper {
             attrs.mode = std::mem::take(&mut acls).plain_mode(attrs.mode);
         }
         acls.store_in(&mut attrs);
-        let mut fidelity = self.fidelity;
-        if self.own_groups.contains(&attrs.gid) {
-            fidelity = fidelity.with_group(attrs.gid);
-        }
+        let fidelity = self.fidelity.for_group(attrs.gid, &self.own_groups);
         let mut wanted = fidelity.of_remote(&attrs, kind, xattrs);
         wanted.changes.mtime = self.keep.keeps(Property::Mtime).then_some(attrs.mtime);
         wanted.changes.xattrs.take_if(|_| !keeps_xattrs);
@@ -118,14 +108,18 @@ impl AttrMapper {
 
     /// Like [`wanted`](Self::wanted), with what only a backup or S3 knows about a file.
     pub(super) fn wanted_for(&self, source: &TreeEntry, xattrs: Xattrs) -> CopiedAttrs {
-        if let Some(file) = source.file() {
-            return self.wanted_for_file(file, xattrs);
+        match (source.file(), source.as_restored()) {
+            (Some(file), _) => self.wanted_for_file(file, xattrs),
+            (None, Some(entry)) => self.wanted_for_restored(entry),
+            (None, None) => self.wanted(&source.attrs, source.kind, xattrs),
         }
-        let mut wanted = self.wanted(&source.attrs, source.kind, xattrs);
-        if let Some(entry) = source.as_restored() {
-            wanted.changes.atime = entry.atime;
-            self.keep_s3_attrs(&mut wanted, source.kind, &entry.s3);
-        }
+    }
+
+    /// The same for an entry or an old version of a backup.
+    pub(super) fn wanted_for_restored(&self, entry: &RestoreEntry) -> CopiedAttrs {
+        let mut wanted = self.wanted(&entry.attrs(), entry.kind(), entry.xattrs.clone());
+        wanted.changes.atime = entry.atime;
+        self.keep_s3_attrs(&mut wanted, entry.kind(), &entry.s3);
         wanted
     }
 
@@ -152,23 +146,10 @@ impl AttrMapper {
         source: &Attrs,
         existing: Option<&Attrs>,
     ) {
-        let by_name = matches!(
-            self.keep.verb,
-            Verb::Restore | Verb::Clone | Verb::Rollback | Verb::Mirror
-        );
-        if self.is_admin || !by_name || !self.keep.keeps(Property::Owner) {
-            return;
-        }
         let gid = self.owners.translate(Uid(0), source.gid).1;
         let is_known = self.owners.check(Uid(0), source.gid).is_ok();
-        let is_own = gid == self.fidelity.group() || self.own_groups.contains(&gid);
-        let is_kept = existing.map_or(is_own, |it| it.gid == gid || wanted.gid == Some(gid));
-        if !is_known || !is_kept {
-            let others = wanted.mode.set & 0o007;
-            wanted.mode.set &= !GROUP_RIGHTS | others << 3;
-        } else if existing.is_none() {
-            wanted.gid = Some(gid);
-        }
+        let fidelity = self.fidelity.for_group(gid, &self.own_groups);
+        fidelity.protect_group(wanted, is_known.then_some(gid), existing);
     }
 
     /// Keeps a new entry from inheriting a default ACL that its source, which is in `dir`, has not inherited.

@@ -4,6 +4,7 @@
 use crate::client::Client;
 use crate::local::LocalStat;
 use crate::transfer::local::LocalFile;
+use crate::transfer::owners::mode_without_group;
 use crate::transfer::report::NotKept;
 use crate::transfer::version_attrs::S3Attrs;
 use crate::upload::options::PutOptions;
@@ -13,7 +14,8 @@ use dfs_core::limits::XATTRS_BYTES_MAX;
 use dfs_core::types::{
     Attrs, FileInfo, FileVersion, Gid, ImportedFrom, Kind, S3Checksum, SET_ID_BITS, Uid, Xattrs,
 };
-use dfs_proto::{AttrChanges, ModeChange, SourceAttrs, XattrChange};
+use dfs_proto::call::admin;
+use dfs_proto::{Accounts, AttrChanges, ModeChange, SourceAttrs, XattrChange};
 use rustix::io::Errno;
 use std::path::Path;
 
@@ -106,14 +108,39 @@ impl Fidelity {
         self.caller.0
     }
 
-    pub(crate) fn group(&self) -> Gid {
-        self.caller.1
+    /// Returns whether a copy should keep this group, and can only if that is a supplementary one.
+    pub(crate) fn may_lose_group(&self, gid: Gid) -> bool {
+        self.archive && !self.is_admin && gid != self.caller.1
     }
 
-    /// Returns the same for an entry whose group is one of the caller's supplementary groups.
-    pub(crate) fn with_group(mut self, gid: Gid) -> Fidelity {
-        self.caller.1 = gid;
+    /// Returns the same for an entry of the group `gid`, given the caller's supplementary groups.
+    pub(crate) fn for_group(mut self, gid: Gid, own_groups: &[Gid]) -> Fidelity {
+        if own_groups.contains(&gid) {
+            self.caller.1 = gid;
+        }
         self
+    }
+
+    /// Gives an archive copy the group `gid`, or else keeps that group's rights from going to another.
+    /// `None`: the target has no such group. `existing` are the attributes that the copy has by now.
+    pub(crate) fn protect_group(
+        &self,
+        wanted: &mut AttrChanges,
+        gid: Option<Gid>,
+        existing: Option<&Attrs>,
+    ) {
+        if !self.archive || self.is_admin {
+            return;
+        }
+        let is_kept = gid.is_some_and(|gid| match existing {
+            Some(existing) => existing.gid == gid || wanted.gid == Some(gid),
+            None => gid == self.caller.1,
+        });
+        if !is_kept {
+            wanted.mode.set = mode_without_group(wanted.mode.set);
+        } else if existing.is_none() {
+            wanted.gid = gid;
+        }
     }
 
     /// Returns whether entries of this kind are copied at all.
@@ -176,7 +203,11 @@ impl Fidelity {
         copied
     }
 
-    fn of_metadata(&self, stat: &LocalStat, mode: u16) -> CopiedAttrs {
+    fn of_metadata(&self, stat: &LocalStat, mut mode: u16) -> CopiedAttrs {
+        // The caller's group stands for that of the local user.
+        if self.may_lose_group(stat.owner.1) && stat.owner.1 != self.local_user.1 {
+            mode = mode_without_group(mode);
+        }
         let mut copied = self.of_owner_and_mode(stat.owner, mode, stat.kind == Kind::File);
         copied.changes.mtime = Some(stat.mtime);
         if !self.archive && stat.owner == self.local_user {
@@ -227,6 +258,19 @@ impl Fidelity {
         copied.not_kept.xattrs = u64::from(xattrs.0.len() < count);
         copied.changes.xattrs = Some(Box::new(XattrChange::Replace(xattrs)));
     }
+}
+
+/// Returns the accounts of a cluster, and the caller's supplementary groups.
+pub(crate) async fn accounts_and_own_groups(client: &Client) -> Result<(Accounts, Vec<Gid>)> {
+    let (names, caller) = tokio::try_join!(
+        client.fs().all_account_names(),
+        client.admin().call(admin::WhoAmI),
+    )?;
+    let accounts = Accounts::from(names);
+    let groups = accounts.groups.iter();
+    let own = groups.filter(|(_, name)| caller.groups.contains(name));
+    let own = Vec::from_iter(own.map(|(gid, _)| *gid));
+    Ok((accounts, own))
 }
 
 /// Returns the extended attributes of a local entry, without following a link.

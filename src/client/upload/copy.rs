@@ -5,7 +5,7 @@ use crate::api::options::OpIds;
 use crate::client::{Client, Files};
 use crate::transfer::progress::NoProgress;
 use crate::transfer::report::PutReport;
-use crate::upload::attrs::CopiedAttrs;
+use crate::upload::attrs::{CopiedAttrs, accounts_and_own_groups};
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::pipeline::compose::Composer;
 use crate::upload::write::commit::PendingWrite;
@@ -19,6 +19,7 @@ use dfs_core::limits::CONCAT_SOURCES_MAX;
 use dfs_core::types::{Content, DfsPath, FileVersion, Precondition, ReadLevel, VersionHistory};
 use dfs_proto::EntryInfo;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use std::collections::VecDeque;
 
 /// A file version to copy; `None` is the current one.
@@ -192,12 +193,28 @@ impl Writer<'_> {
         precondition: Precondition,
         source: &OpenVersion,
     ) -> Result<PendingWrite> {
-        source.ensure_has_tags()?;
-        let file = &source.file;
-        let xattrs = source.xattrs.clone();
-        target.attrs = self.fidelity.of_remote(&file.attrs, file.kind(), xattrs);
+        target.attrs = self.attrs_of_copy(source).await?;
         target.from = Some(source.path.clone());
         self.prepare_content(target, precondition, source).await
+    }
+
+    /// Returns the attributes of `source` that the caller gives to a new file.
+    pub(crate) async fn attrs_of_copy(&self, source: &OpenVersion) -> Result<CopiedAttrs> {
+        source.ensure_has_tags()?;
+        let attrs = &source.file.attrs;
+        let mut fidelity = self.fidelity;
+        if fidelity.may_lose_group(attrs.gid) {
+            let ask = || {
+                accounts_and_own_groups(self.client)
+                    .map_ok(|it| it.1)
+                    .boxed()
+            };
+            let own_groups = self.own_groups.get_or_try_init(ask).await?;
+            fidelity = fidelity.for_group(attrs.gid, own_groups);
+        }
+        let mut copied = fidelity.of_remote(attrs, source.file.kind(), source.xattrs.clone());
+        fidelity.protect_group(&mut copied.changes, Some(attrs.gid), None);
+        Ok(copied)
     }
 
     /// Returns the write that makes the content of `old` current again.

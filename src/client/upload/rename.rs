@@ -10,15 +10,13 @@ use crate::api::report::ChangeReport;
 use crate::client::Fs;
 use crate::rpc::change::{ChangeRequest, digest_of};
 use crate::transfer::progress::NoProgress;
-use crate::upload::attrs::CopiedAttrs;
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::write::commit::PendingWrite;
 use crate::upload::write::target::{Placement, WriteTarget};
 use crate::upload::write::writer::Writer;
 use crate::version::OpenVersion;
 use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
-use dfs_core::types::{AccessTime, DfsPath, ETag, Gid, Precondition, ReadLevel, Replacement};
-use dfs_proto::call::admin;
+use dfs_core::types::{AccessTime, DfsPath, ETag, Precondition, ReadLevel, Replacement};
 use dfs_proto::{Op, OpOutput, PosixOptions, Removal};
 use futures::future::{BoxFuture, try_join};
 
@@ -130,7 +128,9 @@ impl CopyRename<'_> {
             return Err(Reason::VersionMismatch { current }.at(self.from));
         }
         let mut target = WriteTarget::new(self.to, Placement::Replace(Overwrite::IfAbsent));
-        target.attrs = kept_attrs(writer, &source).await?;
+        target.attrs = writer.attrs_of_copy(&source).await?;
+        let atime = source.file.attrs.extensions.get();
+        target.attrs.changes.atime = atime.map(|AccessTime(time)| time);
         // An upload is reserved while the target still exists.
         let mut write = Box::pin(writer.prepare_content(target, occupant, &source)).await?;
         write.precondition = Precondition::Absent;
@@ -276,37 +276,4 @@ impl CopyRename<'_> {
     fn cannot_copy(&self) -> Error {
         Reason::from(VersioningReason::MustCopy).at(self.from)
     }
-}
-
-/// Returns all attributes of the source that the caller may give to a new file.
-async fn kept_attrs(writer: &Writer<'_>, source: &OpenVersion) -> Result<CopiedAttrs> {
-    source.ensure_has_tags()?;
-    let attrs = &source.file.attrs;
-    let kind = source.file.kind();
-    let mut kept = writer
-        .fidelity
-        .of_remote(attrs, kind, source.xattrs.clone());
-    if kept.changes.gid.is_none() && Box::pin(is_member(writer, attrs.gid)).await? {
-        kept = writer
-            .fidelity
-            .with_group(attrs.gid)
-            .of_remote(attrs, kind, source.xattrs.clone());
-        kept.changes.gid = Some(attrs.gid);
-    }
-    kept.changes.atime = attrs.extensions.get().map(|AccessTime(time)| time);
-    Ok(kept)
-}
-
-async fn is_member(writer: &Writer<'_>, gid: Gid) -> Result<bool> {
-    let client = writer.client;
-    let (caller, names) = try_join(
-        client.admin().call(admin::WhoAmI),
-        client.fs().all_account_names(),
-    )
-    .await?;
-    Ok(caller.gid == gid
-        || caller
-            .groups
-            .iter()
-            .any(|group| names.gid(group) == Some(gid)))
 }

@@ -132,6 +132,11 @@ impl Copier<'_> {
             self.local_attrs(&pairs).map(Ok),
         )
         .await?;
+        // In a download, the local user's group stands for this one.
+        let reader = self.source.and_then(Side::tree);
+        let readers_group = reader
+            .filter(|_| self.target_side.tree().is_none())
+            .map(|tree| tree.client.rpc.with_hello(|hello| hello.group.0));
         let mut plans = Vec::with_capacity(pairs.len());
         for (pair, ((xattrs, present), (wanted, local))) in pairs
             .into_iter()
@@ -144,8 +149,10 @@ impl Copier<'_> {
                 let mut wanted = wanted.unwrap_or_else(of_remote)?;
                 let existing = pair.target.as_ref().filter(|it| it.kind == source.kind);
                 let existing = existing.map(|it| &it.attrs);
-                self.mapper
-                    .protect_group(&mut wanted.changes, &source.attrs, existing);
+                if source.as_local().is_none() && Some(source.attrs.gid) != readers_group {
+                    self.mapper
+                        .protect_group(&mut wanted.changes, &source.attrs, existing);
+                }
                 // What cannot be read of a target counts as different.
                 let present = Xattrs(
                     present

@@ -8,25 +8,25 @@ use crate::download::reader::Reader;
 use crate::transfer::restore::{RestoreContent, RestoreEntry, RestoreFile, RestorePart};
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, Content, DfsPath, Extent, FileInfo, Kind, ReadLevel};
-use dfs_proto::{EntryInfo, LocatedExtent};
+use dfs_proto::LocatedExtent;
 use futures::future::BoxFuture;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Returns whether `existing`, which is at the entry's path, has its modification time and content.
+/// Returns whether `existing`, which is at `path`, has the entry's modification time and content.
 /// A file that cannot be read is no copy.
 ///
 /// # Errors
 /// Only transient ones.
-pub(crate) fn is_copy<'a>(
+pub(super) fn is_copy<'a>(
     client: &'a Client,
-    existing: Option<&'a EntryInfo>,
+    path: &'a DfsPath,
+    existing: Option<&'a FileInfo>,
     entry: &'a RestoreEntry,
 ) -> BoxFuture<'a, Result<bool>> {
     Box::pin(async move {
-        let file = match existing {
-            Some(EntryInfo::File(file)) if file.attrs.mtime == entry.mtime => file,
-            _ => return Ok(false),
+        let Some(file) = existing.filter(|it| it.attrs.mtime == entry.mtime) else {
+            return Ok(false);
         };
         match (&entry.content, &file.content) {
             (RestoreContent::Special(wanted), Content::Special(found)) => Ok(wanted == found),
@@ -39,7 +39,7 @@ pub(crate) fn is_copy<'a>(
                     return Ok(wanted == found);
                 }
                 // Boxed to keep this future small: most files do not exist.
-                match Box::pin(has_content(client, &entry.path, file, wanted)).await {
+                match Box::pin(has_content(client, path, file, wanted)).await {
                     Err(error) if !is_transient(&error) => Ok(false),
                     compared => compared,
                 }

@@ -17,10 +17,11 @@ use crate::tree::target::verify::have_same_hashes;
 use dfs_access::Acls;
 use dfs_core::error::Result;
 use dfs_core::limits::MIB;
-use dfs_core::types::{Uid, Xattrs};
+use dfs_core::types::{Gid, Uid, Xattrs};
 use dfs_env::Env;
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
+use rustix::process::{getegid, geteuid};
 use std::sync::Arc;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -76,18 +77,20 @@ impl<'a> LocalTarget<'a> {
 
     /// Selects the attributes of a source that the verb keeps.
     fn attributes(&self, source: &TreeEntry, xattrs: &Xattrs) -> Attributes {
+        let (reader, group) = match &self.source {
+            LocalSource::Cluster(tree, _) => {
+                tree.client.rpc.with_hello(|it| (it.user.0, it.group.0))
+            }
+            LocalSource::Backup(_) => (Uid(geteuid().as_raw()), Gid(getegid().as_raw())),
+        };
         if self.rules.keep.keeps(Property::Owner) {
-            let all = Attributes::all(&source.attrs, xattrs.clone());
+            let all = Attributes::all(&source.attrs, xattrs.clone(), group);
             return if self.rules.replaces {
                 all.replacing_xattrs()
             } else {
                 all
             };
         }
-        let reader = match &self.source {
-            LocalSource::Cluster(tree, _) => tree.client.rpc.with_hello(|hello| hello.user.0),
-            LocalSource::Backup(_) => Uid(rustix::process::geteuid().as_raw()),
-        };
         Attributes::basic(&source.attrs, reader).leaving_out(xattrs)
     }
 

@@ -5,9 +5,8 @@ use crate::transfer::version_attrs::PublicAcl;
 use crate::tree::directory::Item;
 use crate::tree::entry::TreeEntry;
 use crate::tree::keep::Property;
-use crate::tree::target::cluster::{AclChange, ClusterTarget, ContentSource, SINGLE_REQUESTS_MAX};
+use crate::tree::target::cluster::{AclChange, ClusterTarget, SINGLE_REQUESTS_MAX};
 use crate::tree::target::files::restored_of;
-use crate::tree::target::history::HistoryOptions;
 use dfs_access::{CannedAcl, PublicObject};
 use dfs_core::error::Result;
 use dfs_core::types::ETag;
@@ -57,7 +56,7 @@ impl ClusterTarget<'_> {
         let path = self.tree.path(&item.pair.path)?;
         let wanted = self.wanted_acl(&item);
         let depth = item.pair.path.depth();
-        let owners = Some(&self.mapper.owners);
+        let owners = &self.mapper.owners;
         let copy = (etag, present);
         let sent = (self.writer).copy_public_acl(&path, copy, wanted.as_ref(), depth, owners);
         match sent.await {
@@ -100,23 +99,7 @@ impl ClusterTarget<'_> {
     }
 
     async fn write_history(&self, item: &Item) -> Result<()> {
-        let ContentSource::Backup(store) = &self.source else {
-            unreachable!("only a backup has histories");
-        };
-        let options = HistoryOptions {
-            overwrite: self.rules.replaces,
-            dry_run: self.rules.dry_run,
-            may_publish: !item.is_closed(),
-            dir: self.dir_id(&item.scope),
-        };
-        let restore = async {
-            let path = self.tree.path(&item.pair.path)?;
-            let entry = restored_of(item);
-            let owners = &self.mapper.owners;
-            let restored = (self.writer).restore_history(&path, entry, store, owners, options);
-            restored.await
-        };
-        match restore.await {
+        match self.restore_history(item).await {
             Ok(report) => self.count_history(item, report),
             Err(error) => self.tally.fail_item(item, error)?,
         }

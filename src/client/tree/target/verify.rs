@@ -39,10 +39,9 @@ impl ClusterTarget<'_> {
             }
             ContentSource::Backup(_) => {
                 for item in items {
-                    let existing = target_of(&item.pair).info();
-                    let mut entry = restored_of(item).clone();
-                    entry.path = self.tree.path(&item.pair.path)?;
-                    results.push(is_copy(client, existing, &entry).await);
+                    let existing = target_of(&item.pair).file();
+                    let path = self.tree.path(&item.pair.path)?;
+                    results.push(is_copy(client, &path, existing, restored_of(item)).await);
                 }
             }
             ContentSource::SameCluster(_) | ContentSource::OtherCluster(_) => {

@@ -135,7 +135,12 @@ impl<'a> Files<'a> {
                 self.client.ops().begin_tree(ids, &step).await?;
             }
         }
-        let mapper = AttrMapper::by_number(rules.keep, Some(self.client));
+        let mapper = if verb == Verb::Copy && options.archive {
+            // Only this one knows the groups that an ordinary user can keep.
+            AttrMapper::by_name(rules.keep, None, self.client).await?
+        } else {
+            AttrMapper::by_number(rules.keep, Some(self.client))
+        };
         let target = Side::cluster(&RemoteTree::new(self.client, to));
         let job = Job {
             excludes: options.excludes.clone(),

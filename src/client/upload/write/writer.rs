@@ -12,6 +12,7 @@ use crate::upload::options::PutOptions;
 use crate::upload::pipeline::uploader::Uploader;
 use bytes::Bytes;
 use dfs_core::error::Result;
+use dfs_core::types::Gid;
 use dfs_proto::{Op, OpOutput};
 use tokio::sync::OnceCell;
 
@@ -24,8 +25,8 @@ pub(crate) struct Writer<'a> {
     pub(crate) uploader: Uploader,
     /// Reads the small versions of a restore in batches.
     pub(crate) restored_reads: Batcher<RestoreEntry, Bytes, ()>,
-    /// The result of `Fs::has_known_damage`, which a command asks at most once.
-    pub(crate) has_damage: OnceCell<bool>,
+    /// The caller's supplementary groups, for which a command asks at most once.
+    pub(crate) own_groups: OnceCell<Vec<Gid>>,
 }
 
 impl<'a> Writer<'a> {
@@ -41,7 +42,7 @@ impl<'a> Writer<'a> {
             fidelity: Fidelity::new(client, options),
             uploader: Uploader::new(client, options),
             restored_reads: Batcher::default(),
-            has_damage: OnceCell::new(),
+            own_groups: OnceCell::new(),
         }
     }
 

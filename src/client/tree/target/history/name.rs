@@ -51,11 +51,11 @@ impl<'a> NameRestore<'a> {
     }
 
     pub(super) async fn run(mut self, entry: &RestoreEntry) -> Result<HistoryReport> {
-        let entry = &self.versions.translate(entry)?;
+        self.versions.mapper.check_owner(&entry.attrs())?;
         let client = self.versions.writer.client;
         let current = match client
             .rpc
-            .stat_shared(vec![entry.path.clone()])
+            .stat_shared(vec![self.versions.path.clone()])
             .await?
             .remove(0)
         {
@@ -97,7 +97,8 @@ impl<'a> NameRestore<'a> {
             Some(etag) => group.note(etag.id, true),
             None => {
                 // Unless the target has it, the name has gone on, and it is an old version there.
-                let record = Superseded::at(entry.path.as_str(), &Ancestors::default(), &mut 0);
+                let record =
+                    Superseded::at(self.versions.path.as_str(), &Ancestors::default(), &mut 0);
                 let restored = self.restore_one(entry, &history.version, record, &mut group, true);
                 let restored = restored.await;
                 self.tolerate(restored)?;
@@ -119,7 +120,10 @@ impl<'a> NameRestore<'a> {
         history: &RestoreHistory,
     ) -> Result<Option<ETag>> {
         let fs = self.versions.writer.client.fs();
-        let found = match fs.versions(&entry.path, ReadLevel::Linearizable).await {
+        let found = match fs
+            .versions(self.versions.path, ReadLevel::Linearizable)
+            .await
+        {
             Err(error) if error.code == Code::NotFound || error.is(Reason::IsDir) => Vec::new(),
             found => found?,
         };
@@ -177,8 +181,8 @@ impl<'a> NameRestore<'a> {
     }
 
     async fn has_content(&self, entry: &RestoreEntry, file: &FileInfo) -> Result<bool> {
-        let existing = EntryInfo::File(file.clone());
-        is_copy(self.versions.writer.client, Some(&existing), entry).await
+        let client = self.versions.writer.client;
+        is_copy(client, self.versions.path, Some(file), entry).await
     }
 
     async fn write_latest(
@@ -223,15 +227,12 @@ impl<'a> NameRestore<'a> {
             _ if self.overwrite => {}
             _ => return Err(differs_error()),
         }
-        let etag = self
-            .versions
-            .put(entry, current.map(|it| it.etag()))
-            .await?;
+        let etag = self.versions.put(entry, current.as_ref()).await?;
         self.versions.report.is_latest_written = true;
         if !self.versions.dry_run && entry.is_deleted() {
             // The reply to a removal names the removed version, and not the marker.
             let versioning = self.versions.writer.client.versioning();
-            let marker = versioning.stat(&entry.path, None, ReadLevel::Linearizable);
+            let marker = versioning.stat(self.versions.path, None, ReadLevel::Linearizable);
             self.latest = Some(marker.await?.etag());
             return Ok(());
         }
@@ -250,7 +251,8 @@ impl<'a> NameRestore<'a> {
         let mut older = older.read();
         let mut has_gap = false;
         while let Some(entry) = older.next().await {
-            let entry = entry.and_then(|entry| self.versions.translate(&entry));
+            let mapper = self.versions.mapper;
+            let entry = entry.and_then(|it| mapper.check_owner(&it.attrs()).map(|()| it));
             let (entry, history) = match entry {
                 Ok(mut entry) => match entry.history.take() {
                     Some(history) => (entry, history),
@@ -326,7 +328,7 @@ impl<'a> NameRestore<'a> {
         if self.latest == Some(file.etag()) {
             self.versions.complete_current(entry, file).await?;
         } else if entry.s3.public.is_some() {
-            let present = PublicAcl::of(&file.attrs, &entry.path);
+            let present = PublicAcl::of(&file.attrs, self.versions.path);
             self.versions.publish(entry, file.etag(), present).await?;
         }
         self.versions.complete_lock(version, file).await

@@ -15,8 +15,8 @@ use futures::future::BoxFuture;
 
 impl Writer<'_> {
     /// Makes the version `copy` at `path` as public as its source, and sends nothing if it is. The last
-    /// `copied_depth` names of the path are below the top of the copied tree. `owners` is `None` within one
-    /// cluster. Only an administrator can publish a copy; otherwise the ACL counts as not kept.
+    /// `copied_depth` names of the path are below the top of the copied tree. Only an administrator can
+    /// publish a copy; otherwise the ACL counts as not kept.
     ///
     /// # Errors
     /// Transient ones, and any that leave the copy public although its source is not.
@@ -26,7 +26,7 @@ impl Writer<'_> {
         (copy, present): (ETag, Option<CannedAcl>),
         wanted: Option<&'s PublicAcl>,
         copied_depth: usize,
-        owners: Option<&'s OwnerMap>,
+        owners: &'s OwnerMap,
     ) -> BoxFuture<'s, Result<NotKept>> {
         Box::pin(async move {
             let mut not_kept = NotKept::default();
@@ -61,10 +61,7 @@ impl Writer<'_> {
 }
 
 /// Returns `None` if an id would be that of an unrelated account.
-fn translated(author: &User, owners: Option<&OwnerMap>) -> Option<User> {
-    let Some(owners) = owners else {
-        return Some(author.clone());
-    };
+fn translated(author: &User, owners: &OwnerMap) -> Option<User> {
     let ids = |uid, gid| {
         owners
             .check(uid, gid)

@@ -2,10 +2,10 @@
 
 use crate::api::error::is_transient;
 use crate::api::options::OpIds;
-use crate::transfer::owners::OwnerMap;
 use crate::transfer::report::HistoryReport;
 use crate::transfer::restore::{PartStore, RestoreContent, RestoreEntry, read_contents};
 use crate::transfer::version_attrs::{PublicAcl, VersionAttrs};
+use crate::tree::attrs::AttrMapper;
 use crate::upload::attrs::CopiedAttrs;
 use crate::upload::options::Overwrite;
 use crate::upload::pipeline::store::LastChunk;
@@ -18,26 +18,31 @@ use bytes::{Bytes, BytesMut};
 use dfs_access::{Acls, Permissions, Superseded};
 use dfs_core::error::{AccessReason, Error, Reason, Result, VersioningReason};
 use dfs_core::types::{
-    DfsPath, ETag, FileId, FileInfo, Gid, Precondition, ReadLevel, Timestamp, VersionId, Versioning,
+    DfsPath, ETag, FileId, FileInfo, Gid, Precondition, ReadLevel, Timestamp, VersionId,
+    Versioning, Xattrs,
 };
 use dfs_proto::{
-    Body, LocatedExtent, NewLock, NewRetention, Op, Removal, RestoredVersion, SourceAttrs,
-    VersionPlace, VersionStep,
+    AttrChanges, Body, LocatedExtent, NewLock, NewRetention, Op, Removal, RestoredVersion,
+    SourceAttrs, VersionPlace, VersionStep,
 };
 use std::sync::Arc;
 
-/// Changes the versions of one name. Its methods take entries from [`translate`](Self::translate).
+/// Changes the versions of one name. Entries have the ids of the source.
 pub(super) struct VersionWriter<'a> {
     pub(super) writer: &'a Writer<'a>,
+    pub(super) mapper: &'a AttrMapper,
     pub(super) path: &'a DfsPath,
     /// The names of the path that are below the top of the restored tree.
     pub(super) copied_depth: usize,
     pub(super) store: &'a Arc<dyn PartStore>,
-    pub(super) owners: &'a OwnerMap,
     /// `None`: only the current version can be restored.
     pub(super) versioning: Option<Versioning>,
     pub(super) dry_run: bool,
+    /// The cluster knows of chunks that are lost or offline.
+    pub(super) has_damage: bool,
+    /// Versions get their public ACLs. Those would reach through a closed directory.
     pub(super) may_publish: bool,
+    /// The directory that must hold the name; `None`: any.
     pub(super) dir: Option<FileId>,
     pub(super) report: HistoryReport,
 }
@@ -59,37 +64,22 @@ pub(super) struct Written {
 }
 
 impl VersionWriter<'_> {
-    /// Returns an entry with the path and the owners of the target. Fails if that would give it to an
-    /// unrelated account.
-    pub(super) fn translate(&self, entry: &RestoreEntry) -> Result<RestoreEntry> {
-        let (uid, gid) = entry.owner;
-        if self.writer.client.rpc.with_hello(|hello| hello.admin) {
-            self.owners.check(uid, gid)?;
-        }
-        self.owners.check_acls(&entry.acls)?;
-        Ok(RestoreEntry {
-            path: self.path.clone(),
-            owner: self.owners.translate(uid, gid),
-            acls: self.owners.translate_acls(&entry.acls),
-            ..entry.clone()
-        })
-    }
-
     /// Returns a record with the owners of the target. It is closed if that lacks one of them.
     pub(super) fn translate_record(&self, record: &Superseded) -> Superseded {
+        let owners = &self.mapper.owners;
         let translate = |dir: &Permissions| {
             let acls = Acls {
                 access: dir.acl.clone(),
                 default: None,
             };
-            self.owners.check(dir.uid, dir.gid).ok()?;
-            self.owners.check_acls(&acls).ok()?;
-            let (uid, gid) = self.owners.translate(dir.uid, dir.gid);
+            owners.check(dir.uid, dir.gid).ok()?;
+            owners.check_acls(&acls).ok()?;
+            let (uid, gid) = owners.translate(dir.uid, dir.gid);
             Some(Permissions {
                 uid,
                 gid,
                 mode: dir.mode,
-                acl: self.owners.translate_acls(&acls).access,
+                acl: owners.translate_acls(&acls).access,
             })
         };
         let dirs = record.closed_dirs.as_ref();
@@ -106,9 +96,10 @@ impl VersionWriter<'_> {
         version: &VersionAttrs,
         position: Position,
     ) -> Result<Written> {
+        let owners = &self.mapper.owners;
         let user = |uid| {
-            let is_related = self.owners.check(uid, Gid(0)).is_ok();
-            is_related.then(|| self.owners.translate(uid, Gid(0)).0)
+            let is_related = owners.check(uid, Gid(0)).is_ok();
+            is_related.then(|| owners.translate(uid, Gid(0)).0)
         };
         let mut restored = RestoredVersion {
             id: version.id,
@@ -116,7 +107,7 @@ impl VersionWriter<'_> {
             is_marker: entry.is_deleted(),
             place: position.place,
             file: position.file,
-            author: user(version.author).unwrap_or(entry.owner.0),
+            author: user(version.author).unwrap_or(owners.translate(entry.owner.0, Gid(0)).0),
             charged_to: version.charged_to.and_then(user),
             committed: entry.s3.committed.unwrap_or(entry.mtime),
             lock: self.lock_of(version),
@@ -127,7 +118,7 @@ impl VersionWriter<'_> {
             .map_or(Precondition::Absent, Precondition::Matches);
         let mut above_ceiling = None;
         loop {
-            let mut attrs = self.attrs_of(entry);
+            let mut attrs = self.attrs_of(entry, None);
             attrs.changes.source = Some(Box::new(SourceAttrs {
                 checksum: None,
                 imported_from: entry.s3.imported_from,
@@ -152,11 +143,13 @@ impl VersionWriter<'_> {
     pub(super) async fn put(
         &mut self,
         entry: &RestoreEntry,
-        current: Option<ETag>,
+        current: Option<&FileInfo>,
     ) -> Result<ETag> {
-        let precondition = current.map_or(Precondition::Absent, Precondition::Matches);
+        let precondition =
+            current.map_or(Precondition::Absent, |it| Precondition::Matches(it.etag()));
         if !entry.is_deleted() {
-            return self.write(entry, self.attrs_of(entry), precondition).await;
+            let attrs = self.attrs_of(entry, current);
+            return self.write(entry, attrs, precondition).await;
         }
         self.report.versions += 1;
         if self.dry_run {
@@ -178,22 +171,16 @@ impl VersionWriter<'_> {
         entry: &RestoreEntry,
         file: &FileInfo,
     ) -> Result<()> {
-        let copied = self.attrs_of(entry);
+        let copied = self.attrs_of(entry, Some(file));
         self.report.not_kept += copied.not_kept;
         if self.dry_run || entry.is_deleted() {
             return Ok(());
         }
-        let attrs = &file.attrs;
-        let changes = &copied.changes;
+        let lacking = self
+            .mapper
+            .lacking(&copied.changes, &file.attrs, Xattrs::default());
         // A stat does not show the values of extended attributes, so any of them may differ.
-        let may_differ = attrs.mode != changes.mode.apply(attrs.mode)
-            || changes
-                .uid
-                .zip(changes.gid)
-                .is_some_and(|it| it != (attrs.uid, attrs.gid))
-            || Acls::of(attrs) != entry.acls
-            || attrs.xattrs.is_some()
-            || !entry.xattrs.0.is_empty();
+        let may_differ = lacking != AttrChanges::default() || file.attrs.xattrs.is_some();
         let lacks_s3_attrs = copied.adds_s3_attrs_to(file);
         if may_differ || lacks_s3_attrs {
             let mut attrs = copied.changes;
@@ -243,13 +230,11 @@ impl VersionWriter<'_> {
 
     /// Opens a version if it has a chunk that is known to be lost or offline.
     pub(super) async fn find_damage(&self, file: &FileInfo) -> Result<Option<OpenVersion>> {
-        let client = self.writer.client;
-        let ask = || client.fs().has_known_damage();
-        if file.chunks() == 0 || !*self.writer.has_damage.get_or_try_init(ask).await? {
+        if !self.has_damage || file.chunks() == 0 {
             return Ok(None);
         }
         let level = ReadLevel::Linearizable;
-        let files = client.files();
+        let files = self.writer.client.files();
         let open = files
             .open_version(self.path, Some(file.version), level)
             .await?;
@@ -311,7 +296,7 @@ impl VersionWriter<'_> {
         let mut wanted = entry.s3.public.as_deref();
         let is_withheld = wanted.take_if(|_| !self.may_publish).is_some();
         self.report.not_kept.public_acls += u64::from(is_withheld);
-        let owners = Some(self.owners);
+        let owners = &self.mapper.owners;
         let copied =
             self.writer
                 .copy_public_acl(self.path, copy, wanted, self.copied_depth, owners);
@@ -337,13 +322,13 @@ impl VersionWriter<'_> {
         }
     }
 
-    fn attrs_of(&self, entry: &RestoreEntry) -> CopiedAttrs {
-        let fidelity = self.writer.fidelity;
-        let mut attrs = fidelity.of_remote(&entry.attrs(), entry.kind(), entry.xattrs.clone());
-        attrs.changes.mtime = Some(entry.mtime);
-        attrs.changes.atime = entry.atime;
-        attrs.keep_s3_attrs(&entry.s3);
-        attrs
+    /// Returns the attributes for the copy of `entry`, of which the target has `existing`.
+    fn attrs_of(&self, entry: &RestoreEntry, existing: Option<&FileInfo>) -> CopiedAttrs {
+        let mut wanted = self.mapper.wanted_for_restored(entry);
+        let existing = existing.map(|it| &it.attrs);
+        self.mapper
+            .protect_group(&mut wanted.changes, &entry.attrs(), existing);
+        wanted
     }
 
     async fn write(
