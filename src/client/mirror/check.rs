@@ -2,6 +2,7 @@
 //! from the target's base are read, and each must be a copy of that entry in a snapshot of the source.
 
 use crate::transfer::owners::mode_without_group;
+use crate::transfer::settings::DirSettings;
 use crate::tree::attrs::{AttrMapper, SHARED_RIGHTS};
 use crate::tree::compare::{attrs_of, is_dir, is_implicit, may_be_copy, own_policy};
 use crate::tree::remote::RemoteTree;
@@ -253,6 +254,36 @@ pub(super) async fn find_unapplied(
         }
     }
     Ok(None)
+}
+
+/// Returns whether a directory has a setting in `old` that it lacks in `new`, and one in `target` too.
+pub(super) async fn has_stale_setting(
+    old: &RemoteTree,
+    new: &RemoteTree,
+    target: &RemoteTree,
+) -> Result<bool> {
+    let mut walk = DiffWalk::start(Some(old), new, Arc::default()).await?;
+    while let Some(entries) = walk.next_entries().await? {
+        // What the mirror cannot read, it has not copied.
+        for entry in entries.into_iter().flatten() {
+            let before = old.settings_of(entry.old_entry()).await?;
+            if before == DirSettings::default() {
+                continue;
+            }
+            let wanted = new.settings_of(entry.new_entry()).await?;
+            if !wanted.lacks_any_of(before) {
+                continue;
+            }
+            let paths = [entry.path];
+            if let Ok(Some(copy)) = target.find_all(&paths).await?.remove(0) {
+                let path = target.path(&paths[0])?;
+                if wanted.lacks_any_of(target.settings_of(Some((&path, &copy))).await?) {
+                    return Ok(true);
+                }
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Returns false for the top of a new target, and for a directory that the walk only passes through.

@@ -90,6 +90,15 @@ impl MirrorHistory {
         newer.filter(|it| self.is_forward(it)).cloned().collect()
     }
 
+    /// Returns the source's snapshots from which the target may have settings, newest first: the newest
+    /// complete one, and those of all later runs.
+    pub(super) fn since_complete(&self) -> Vec<&SnapshotInfo> {
+        let start = self.source.iter().rposition(|it| self.is_complete(it));
+        let all = self.source[start.unwrap_or(0)..].iter().rev();
+        all.filter(|it| self.is_forward(it) || self.copy_of(it).is_some())
+            .collect()
+    }
+
     /// Returns the source's snapshots that are superseded. Those that it has received as a target, and
     /// that only it has, stay: they are the history that `--keep` has asked for.
     pub(super) fn obsolete_in_source(&self) -> Vec<SnapshotInfo> {

@@ -4,7 +4,7 @@
 use crate::api::options::OpIds;
 use crate::client::{Client, Snapshots};
 use crate::lock::{LockGuard, LockOptions};
-use crate::mirror::check::{TargetCheck, TargetState, find_unapplied};
+use crate::mirror::check::{TargetCheck, TargetState, find_unapplied, has_stale_setting};
 use crate::mirror::history::{MirrorHistory, PARTIAL_SUFFIX};
 use crate::mirror::report::{MirrorOptions, MirrorReport};
 use crate::transfer::progress::{NoProgress, Progress};
@@ -183,14 +183,8 @@ impl MirrorRun<'_> {
             return Ok(None);
         };
         let copy = self.history.copy_of(snapshot).expect("it is common");
-        let mut older = self.history.common().into_iter().skip(age);
-        let complete = older
-            .find(|it| self.history.is_complete(it))
-            .filter(|it| *it != snapshot);
         Ok(Some(Base {
-            older_source: complete
-                .map(|it| self.source.snapshot(&it.name))
-                .transpose()?,
+            other_sources: Vec::new(),
             source: self.source.snapshot(&snapshot.name)?,
             target: self.target.snapshot(&copy.name)?,
             time: snapshot.attrs.created,
@@ -337,6 +331,12 @@ impl MirrorRun<'_> {
         let mut base = self.base(0)?;
         if let Some(base) = &mut base {
             base.is_complete &= is_incremental;
+            for snapshot in self.history.since_complete() {
+                let tree = self.source.snapshot(&snapshot.name)?;
+                if tree.root != source.root && tree.root != base.source.root {
+                    base.other_sources.push(tree);
+                }
+            }
         }
         let job = ApplyJob {
             source,
@@ -412,10 +412,26 @@ impl MirrorRun<'_> {
         Ok(in_use)
     }
 
+    /// Returns whether the target may still have a setting of a snapshot that the newest one lacks.
+    /// Without the snapshot, that setting would look like the target's own.
+    async fn explains_setting(&self, snapshot: &SnapshotInfo) -> Result<bool> {
+        let recent = self.history.since_complete();
+        let Some(newest) = recent.first().filter(|_| recent.contains(&snapshot)) else {
+            return Ok(false);
+        };
+        let old = self.source.snapshot(&snapshot.name)?;
+        let new = self.source.snapshot(&newest.name)?;
+        has_stale_setting(&old, &new, &self.target).await
+    }
+
     async fn remove_obsolete(&mut self) -> Result<()> {
         let in_use = self.pending_in_use().await?;
-        let mut in_source = self.history.obsolete_in_source();
-        in_source.retain(|snapshot| !in_use.contains(snapshot));
+        let mut in_source = Vec::new();
+        for snapshot in self.history.obsolete_in_source() {
+            if !in_use.contains(&snapshot) && !self.explains_setting(&snapshot).boxed().await? {
+                in_source.push(snapshot);
+            }
+        }
         retire_snapshots(&self.source, in_source, &mut self.history.source).await?;
         let in_target = self.history.obsolete_in_target(self.options.keep);
         retire_snapshots(&self.target, in_target, &mut self.history.target).await

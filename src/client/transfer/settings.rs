@@ -49,6 +49,13 @@ impl DirSettings {
             self.documents.entry(kind).or_insert(document);
         }
     }
+
+    /// Returns whether [`add_missing`](Self::add_missing) would add anything.
+    pub(crate) fn lacks_any_of(&self, other: DirSettings) -> bool {
+        let mut both = self.clone();
+        both.add_missing(other);
+        both != *self
+    }
 }
 
 impl InheritedSettings {

@@ -25,8 +25,8 @@ pub(crate) struct Base {
     pub(crate) has_same_names: bool,
     /// The target has all of the base, so only the differences from it need to be copied.
     pub(crate) is_complete: bool,
-    /// The source at the last complete run, if entries of `source` have failed.
-    pub(crate) older_source: Option<RemoteTree>,
+    /// Other states of the source, whose settings the target may have because runs have failed.
+    pub(crate) other_sources: Vec<RemoteTree>,
 }
 
 pub(super) struct Copier<'a> {

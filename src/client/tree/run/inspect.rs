@@ -18,7 +18,7 @@ use crate::upload::attrs::{CopiedAttrs, local_xattrs};
 use dfs_access::Acls;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Kind, SET_ID_BITS, Xattrs};
-use dfs_proto::{AttrChanges, EntryInfo, ModeChange};
+use dfs_proto::{AttrChanges, ModeChange};
 use futures::future::try_join3;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::collections::{BTreeMap, HashSet};
@@ -416,7 +416,7 @@ impl Copier<'_> {
         };
         let former = self.source_renames.former_path(&pair.path);
         let mut all = DirSettings::default();
-        for tree in [&base.source].into_iter().chain(&base.older_source) {
+        for tree in [&base.source].into_iter().chain(&base.other_sources) {
             let found = Side::cluster(tree)
                 .look_up(Vec::from_iter(former.clone()))
                 .await?;
@@ -429,12 +429,11 @@ impl Copier<'_> {
 
 /// Returns the settings of a directory of a cluster, and otherwise none.
 async fn settings_of(tree: Option<&RemoteTree>, entry: Option<&TreeEntry>) -> Result<DirSettings> {
-    match (tree, entry.and_then(|it| it.remote_path().zip(it.info()))) {
-        (Some(tree), Some((path, EntryInfo::Dir(dir)))) => {
-            tree.client.fs().dir_settings(path, dir).await
-        }
-        _ => Ok(DirSettings::default()),
-    }
+    let Some(tree) = tree else {
+        return Ok(DirSettings::default());
+    };
+    let entry = entry.and_then(|it| it.remote_path().zip(it.info()));
+    tree.settings_of(entry).await
 }
 
 fn is_storage(kind: SettingKind) -> bool {

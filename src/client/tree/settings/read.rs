@@ -2,10 +2,24 @@
 
 use crate::client::Fs;
 use crate::transfer::settings::{DirSettings, InheritedSettings};
+use crate::tree::remote::RemoteTree;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, Policy, ReadLevel};
 use dfs_proto::call::client as call;
-use dfs_proto::{DirInfo, DocumentsInfo, FurtherSettings};
+use dfs_proto::{DirInfo, DocumentsInfo, EntryInfo, FurtherSettings};
+
+impl RemoteTree {
+    /// Returns the settings of an entry at its absolute path; none unless it is a directory.
+    pub(crate) async fn settings_of(
+        &self,
+        entry: Option<(&DfsPath, &EntryInfo)>,
+    ) -> Result<DirSettings> {
+        match entry {
+            Some((path, EntryInfo::Dir(dir))) => self.client.fs().dir_settings(path, dir).await,
+            _ => Ok(DirSettings::default()),
+        }
+    }
+}
 
 impl Fs<'_> {
     /// Returns the settings that the directory `dir` at `path` has itself. Only its bucket documents

@@ -84,7 +84,7 @@ async fn roll_back(
         time,
         has_same_names: true,
         is_complete: true,
-        older_source: None,
+        other_sources: Vec::new(),
     };
     let job = ApplyJob {
         source: &source,
