@@ -27,6 +27,9 @@ pub struct BackupSettings {
     /// See [`DirSettings::withheld`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     withheld: BTreeMap<String, bool>,
+    /// See [`DirSettings::has_later_deny`].
+    #[serde(skip_serializing_if = "is_default")]
+    later_deny: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     schedules: Vec<BackupSchedule>,
 }
@@ -99,6 +102,7 @@ impl BackupSettings {
             admin_fields,
             documents,
             withheld,
+            has_later_deny,
             schedules,
             // The entry and the manifest have these.
             quota: _,
@@ -122,6 +126,7 @@ impl BackupSettings {
             withheld: withheld
                 .map(|(kind, it)| (kind.name().into(), *it))
                 .collect(),
+            later_deny: *has_later_deny,
             schedules: schedules.iter().map(schedule).collect(),
         };
         (!is_default(&stored)).then_some(stored)
@@ -151,6 +156,7 @@ impl BackupSettings {
             withheld: withheld
                 .filter_map(|(name, it)| Some((kind_named(&name)?, it)))
                 .collect(),
+            has_later_deny: self.later_deny,
             schedules: self.schedules.into_iter().map(schedule).collect(),
             inherited: InheritedSettings::default(),
             is_untrusted: true,
@@ -286,7 +292,7 @@ mod tests {
         r#""ceilings":{"trash_ms_max":1,"retention_ms_max":null,"no_compliance":false,"#,
         r#""no_public_access":true,"no_snapshots":false},"owner_fields":1024,"#,
         r#""documents":{"acl":{"text":"public-read","path":"/s3/b","owner":7,"uid":0,"gid":0,"#,
-        r#""groups":[3],"admin":true}},"withheld":{"policy":true},"#,
+        r#""groups":[3],"admin":true}},"withheld":{"policy":true},"later_deny":true,"#,
         r#""schedules":[{"every_ms":1000,"keep":2,"uid":7}]}"#
     );
 

@@ -20,6 +20,8 @@ pub struct DirSettings {
     pub documents: BTreeMap<DocumentKind, Document>,
     /// The documents that the reader was not allowed to read, each with whether it restricts access.
     pub withheld: BTreeMap<DocumentKind, bool>,
+    /// It comes from a snapshot, and the live directory's policy has a Deny that these documents lack.
+    pub has_later_deny: bool,
     /// The snapshot schedules, shortest interval first.
     pub schedules: Vec<ScheduleSetting>,
     /// Only for the root of a tree; otherwise the default.
@@ -67,7 +69,7 @@ impl InheritedSettings {
             let policy = BucketPolicy::parse(&it.text, it.bucket_name()).ok();
             policy.is_none_or(|policy| policy.may_deny_in(key, &mut 0))
         });
-        if denies || own.withheld.get(&DocumentKind::Policy) == Some(&true) {
+        if denies || own.has_later_deny || own.withheld.get(&DocumentKind::Policy) == Some(&true) {
             self.denied_as.push(format!("{name}/{key}"));
         }
     }

@@ -14,6 +14,8 @@ pub struct DocumentsInfo {
     pub withheld: BTreeMap<DocumentKind, bool>,
     /// The directory as `BUCKET` or `BUCKET/KEY`, for each bucket with a Deny that may apply in it.
     pub denied_as: Vec<String>,
+    /// In a snapshot: the directory's policy has a Deny by now that it lacked then.
+    pub has_later_deny: bool,
 }
 
 /// A field of a directory in a response. It is never stored.
@@ -27,6 +29,15 @@ pub struct FurtherSettings {
 
 impl Extension for FurtherSettings {
     const TAG: u16 = 95;
+}
+
+/// A field of a directory in a snapshot that has changed since and has a bucket policy, so that it
+/// [may have a later Deny](DocumentsInfo::has_later_deny). It is never stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HasPolicyNow;
+
+impl Extension for HasPolicyNow {
+    const TAG: u16 = 96;
 }
 
 /// A snapshot schedule, without the state of its runs.

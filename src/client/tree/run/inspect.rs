@@ -344,6 +344,8 @@ impl Copier<'_> {
         };
         let mut present = settings_of(target, pair.target_dir()).await?;
         let verb = self.rules.keep.verb;
+        // A rollback is meant to undo a later policy.
+        wanted.has_later_deny &= verb != Verb::Rollback;
         if let Some(target) = target.filter(|_| pair.path.is_root()) {
             if let Some(source) = source.filter(|_| verb == Verb::Mirror) {
                 wanted.inherited = source.client.fs().inherited_settings(&source.root).await?;

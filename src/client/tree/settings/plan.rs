@@ -62,6 +62,7 @@ pub(crate) fn plan(
         quota: _,
         documents: _,
         withheld: _,
+        has_later_deny,
         schedules: _,
         inherited,
         is_untrusted: _,
@@ -121,6 +122,11 @@ pub(crate) fn plan(
         plan.left_out.push((BUCKET_POLICY, why));
         plan.drops_restriction = true;
     }
+    if *has_later_deny && !keeps_own_policy(&plan, wanted, present) {
+        let why = "the source got a Deny after the snapshot";
+        plan.left_out.push((BUCKET_POLICY, why));
+        plan.drops_restriction = true;
+    }
     if base.is_some() && caller.is_admin && rule(BUCKET_POLICY) == SettingRule::Match {
         exempt_mirror(&mut plan, wanted, present);
     }
@@ -150,6 +156,14 @@ fn changes_of(kind: SettingKind, sides: Comparison<'_>) -> Changes {
         SettingKind::Schedules => policy::schedules(sides),
         SettingKind::Document(kind) => documents::document(sides, kind),
     }
+}
+
+/// Returns whether the target keeps a policy that is not the source's, as the live bucket may.
+fn keeps_own_policy(plan: &SettingsPlan, wanted: &DirSettings, present: &DirSettings) -> bool {
+    let wanted = wanted.documents.get(&DocumentKind::Policy);
+    let present = present.documents.get(&DocumentKind::Policy);
+    present.is_some_and(|present| wanted.is_none_or(|it| it.text != present.text))
+        && !plan.last.iter().any(|step| step.kind == BUCKET_POLICY)
 }
 
 /// The cluster has the last word. This only lets a dry run tell.

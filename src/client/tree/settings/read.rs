@@ -6,7 +6,7 @@ use crate::tree::remote::RemoteTree;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, Policy, ReadLevel};
 use dfs_proto::call::client as call;
-use dfs_proto::{DirInfo, DocumentsInfo, EntryInfo, FurtherSettings};
+use dfs_proto::{DirInfo, DocumentsInfo, EntryInfo, FurtherSettings, HasPolicyNow};
 
 impl RemoteTree {
     /// Returns the settings of an entry at its absolute path; none unless it is a directory.
@@ -29,7 +29,7 @@ impl Fs<'_> {
     /// Those of [`stat`](Fs::stat).
     pub async fn dir_settings(self, path: &DfsPath, dir: &DirInfo) -> Result<DirSettings> {
         let mut info = DocumentsInfo::default();
-        if dir.has_documents() {
+        if dir.has_documents() || dir.attrs.extensions.contains::<HasPolicyNow>() {
             info = Box::pin(self.documents(path)).await?;
         }
         let FurtherSettings {
@@ -42,6 +42,7 @@ impl Fs<'_> {
             quota: dir.quota(),
             documents: info.documents,
             withheld: info.withheld,
+            has_later_deny: info.has_later_deny,
             schedules,
             inherited: InheritedSettings::default(),
             is_untrusted: false,

@@ -10,11 +10,12 @@ use crate::schema::records::{DirRecord, Entry, Header, Inherited, decode};
 use crate::schema::snapshots::SnapshotRow;
 use crate::schema::steps::Principal;
 use crate::state::{junctions, snapshots};
-use dfs_access::{Ancestors, Bucket, Details, Documents};
+use dfs_access::policy::PolicyDraft;
+use dfs_access::{Ancestors, Bucket, Details, Document, DocumentKind, Documents};
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, READ_NAMES_MAX};
 use dfs_core::types::{DfsPath, FileInfo, GroupId, Inode, Name, NameRange};
-use dfs_proto::{DirInfo, EntryInfo, InSnapshot, Origin};
+use dfs_proto::{DirInfo, EntryInfo, HasPolicyNow, InSnapshot, Origin};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -45,6 +46,34 @@ impl SnapshotDir {
             ancestors.count = depth;
             ancestors.enter(state.permissions.clone(), &state.settings);
         }
+    }
+
+    /// Returns the documents that it had.
+    pub fn documents(&self) -> Option<&Documents> {
+        let own = self.record.settings.documents.as_deref();
+        self.ignored.as_deref().or(own)
+    }
+
+    /// Returns whether its policy has a Deny that it lacked then. Reads obey that, and a copy would not.
+    pub fn has_later_deny(&self) -> bool {
+        let Some(now) = self.present_policy() else {
+            return false;
+        };
+        let then = self.documents().and_then(|it| it.get(DocumentKind::Policy));
+        let draft = |it: &Document| PolicyDraft::parse(&it.text, it.bucket_name()).ok();
+        // A policy that cannot be parsed denies everything.
+        draft(now).is_none_or(|now| {
+            now.has_deny()
+                && !then
+                    .and_then(draft)
+                    .is_some_and(|it| it.has_denies_of(&now))
+        })
+    }
+
+    /// Returns its present bucket policy, unless its permissions and settings are as they were.
+    fn present_policy(&self) -> Option<&Document> {
+        let documents = self.present.as_ref()?.settings.documents.as_ref()?;
+        documents.get(DocumentKind::Policy)
     }
 }
 
@@ -263,6 +292,9 @@ pub(super) fn shown_dir(
     )?;
     for kind in dir.ignored.iter().flat_map(|it| it.by_kind().keys()) {
         info.note_document(*kind);
+    }
+    if dir.present_policy().is_some() {
+        info.attrs.extensions.set(&HasPolicyNow);
     }
     info.attrs.extensions.set(&InSnapshot(row.id));
     Ok(info)

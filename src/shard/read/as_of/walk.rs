@@ -218,8 +218,8 @@ impl SnapshotReader<'_> {
             }
             SnapshotQuery::Policies => access.ensure(action, own.subject())?,
             SnapshotQuery::Documents => {
-                let documents = dir.ignored.as_ref().or(own.settings.documents.as_ref());
-                let info = documents_info(access, own.subject(), documents.map(|it| &**it))?;
+                let mut info = documents_info(access, own.subject(), dir.documents())?;
+                info.has_later_deny = dir.has_later_deny();
                 read.answer = Some(SnapshotAnswer::Documents(info));
             }
             SnapshotQuery::Access(query) => {
