@@ -6,17 +6,23 @@ use crate::tree::settings::step::{Change, Changes};
 use dfs_core::types::{Ceilings, Policy, Quota, Versioning};
 
 /// A ceiling is lowered last, because the tree may have been above it. Public access is forbidden first.
+/// `Add` raises none: the ceilings must bind a repository, which may be hostile.
 pub(super) fn ceilings(sides: Comparison<'_>) -> Changes {
     let present = sides.present.policy.ceilings;
     let lost_from_above = sides.wanted.inherited.forbids_public_access
         && !sides.present.inherited.forbids_public_access;
-    let target = Ceilings {
+    let wanted = Ceilings {
         trash_ms_max: sides.target(|it| it.policy.ceilings.trash_ms_max),
         retention_ms_max: sides.target(|it| it.policy.ceilings.retention_ms_max),
         forbids_compliance: sides.target_flag(|it| it.policy.ceilings.forbids_compliance),
         forbids_public_access: lost_from_above
             || sides.target_flag(|it| it.policy.ceilings.forbids_public_access),
         forbids_snapshots: sides.target_flag(|it| it.policy.ceilings.forbids_snapshots),
+    };
+    let target = if sides.clears {
+        wanted
+    } else {
+        wanted.and(present)
     };
     let interim = Ceilings {
         trash_ms_max: higher(present.trash_ms_max, target.trash_ms_max),
@@ -27,6 +33,7 @@ pub(super) fn ceilings(sides: Comparison<'_>) -> Changes {
     };
     Changes {
         restricts: target.forbids_public_access && !present.forbids_public_access,
+        shortfall: (target != wanted).then_some("the target has a lower one"),
         ..Changes::by_way_of(present, interim, target, Change::Ceilings)
     }
 }
