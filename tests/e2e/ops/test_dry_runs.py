@@ -74,8 +74,6 @@ def test_a_user_enters_own_directories_of_mode_000(cluster, source):
 
         dfs("get", "-r", source, "copy")
         cluster.dfs("put", "-", f"{source}/d/new", input=b"new")
-        assert "d/new" in dfs("get", "-r", "-n", source, "copy")
-        assert "d/new" in dfs("sync", "-n", f"dfs:{source}", "copy")
         dfs("get", "-r", source, "copy")
         closed = user.home / "copy/d"
         assert closed.stat().st_mode & 0o777 == 0

@@ -208,10 +208,7 @@ impl<'a> Files<'a> {
                 ..Side::cluster(&tree)
             };
             let mapper = AttrMapper::by_number(rules.keep, None);
-            let target = Side {
-                unlocks: options.dry_run,
-                ..Side::local(self.client.env(), local)
-            };
+            let target = Side::local(self.client.env(), local);
             let job = Job {
                 excludes: options.excludes.clone(),
                 ..Job::new(

@@ -76,7 +76,7 @@ impl RestoreTree<'static> {
             let rules = rules(Verb::LocalRestore, options);
             let mapper = AttrMapper::by_number(rules.keep, None);
             let target = Side {
-                unlocks: true,
+                unlocks: !options.dry_run,
                 ..Side::local(env, to)
             };
             let job = Job::new(

@@ -147,7 +147,7 @@ impl<'a> Files<'a> {
             };
             let (source, top, mut target) = roots.resolve(local, remote).await?;
             target.started = Some(started);
-            target.unlocks = true;
+            target.unlocks = !options.dry_run;
             let rules = Rules {
                 comparison: if options.checksum {
                     Comparison::Checksum
