@@ -234,6 +234,7 @@ impl BackupEntry {
             && self.name.as_str() != SNAPSHOTS_NAME
             && (self.kind == Kind::Dir || self.parts.len() <= FILE_PARTS_MAX)
             && self.mode <= MODE_BITS
+            && self.public.as_ref().is_none_or(|it| it.is_valid())
             && self.settings.as_ref().is_none_or(|it| it.is_valid())
             && (self.kind == Kind::Dir || self.size <= FILE_BYTES_MAX)
             && self

@@ -2,7 +2,7 @@
 //! these names are part of the format.
 
 use crate::format::values::{Base64, BlobRef, Hex};
-use dfs_client::access::{Acl, CannedAcl, Permissions, Superseded, User};
+use dfs_client::access::{Acl, CannedAcl, Document, Permissions, Superseded, User};
 use dfs_client::{PublicAcl, VersionAttrs};
 use dfs_core::limits::HISTORY_VERSIONS_MAX;
 use dfs_core::types::{DfsPath, ETag, FileId, Gid, RetentionMode, Timestamp, Uid};
@@ -183,6 +183,11 @@ impl From<PublicAcl> for BackupPublicAcl {
 }
 
 impl BackupPublicAcl {
+    /// Returns whether its author has no more groups than a cluster stores.
+    pub(super) fn is_valid(&self) -> bool {
+        self.groups.len() <= Document::AUTHOR_GROUPS_MAX
+    }
+
     /// Returns `None` for an unknown ACL, which leaves the object private.
     pub fn decode(self) -> Option<PublicAcl> {
         Some(PublicAcl {

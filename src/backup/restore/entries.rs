@@ -141,6 +141,10 @@ impl OldVersions for History {
         let versions = versions.take(HISTORY_VERSIONS_MAX as usize + 1);
         versions.enumerate().map(bounded).boxed()
     }
+
+    fn parts(&self) -> usize {
+        self.parts.len()
+    }
 }
 
 impl fmt::Debug for History {

@@ -86,6 +86,9 @@ pub trait OldVersions: Debug + Send + Sync {
     /// Yields them newest first, each with its `history`. An error stands for one or more of them. The
     /// caller must drop each before it asks for the next.
     fn read(&self) -> BoxStream<'_, Result<RestoreEntry>>;
+
+    /// Returns the number of references to them that it holds.
+    fn parts(&self) -> usize;
 }
 
 /// The type and the content of a [`RestoreEntry`].
@@ -140,9 +143,13 @@ pub struct RestoreOptions {
 }
 
 impl RestoreEntry {
-    /// Returns the number of parts that it holds.
-    pub(crate) fn parts(&self) -> usize {
+    /// Returns the memory of its lists, in units of one [`RestorePart`].
+    pub(crate) fn weight(&self) -> usize {
+        let older = self.history.as_ref().and_then(|it| it.older.as_ref());
         self.file().map_or(0, |file| file.parts.len())
+            + older.map_or(0, |it| it.parts())
+            + 2 * self.xattrs.0.len()
+            + self.xattrs.bytes() / size_of::<RestorePart>()
     }
 
     pub(crate) fn kind(&self) -> Kind {

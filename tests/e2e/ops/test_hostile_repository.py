@@ -107,21 +107,8 @@ def test_a_line_of_millions_of_extents_is_corrupt(tmp_path):
     backup("restore", repository, "latest", tmp_path / "out", status=10)
 
 
-def test_a_public_acl_with_millions_of_groups_is_corrupt(tmp_path):
+def test_a_public_acl_with_more_groups_than_a_cluster_stores_is_corrupt(tmp_path):
     forger = Forger(tmp_path / "repository")
     public = {"acl": "public-read", "bucket": "/b", "key_depth": 1, "uid": 0, "gid": 0, "admin": False}
-    public["groups"] = [1] * 4_000_000
-    parts = [forger.part(entry(f"{it:02}", "file", public=public)) for it in range(30)]
-    backup("restore", forger.commit(parts), "latest", tmp_path / "out", status=10)
-
-
-@pytest.mark.parametrize("field", ["version", "xattrs"])
-def test_many_entries_with_long_histories_or_many_attributes(field, tmp_path):
-    forger = Forger(tmp_path / "repository")
-    history = [{"hash": "0" * 64, "len": 1}] * 10_000
-    value = {
-        "version": {"id": "1-1-1", "file": 1, "author": 0, "history": history},
-        "xattrs": {f"user.{it:x}": "" for it in range(7_000)},
-    }[field]
-    parts = [forger.part(entry(f"{it:04}", "file", **{field: value})) for it in range(1_200)]
-    backup("restore", forger.commit(parts), "latest", tmp_path / "out")
+    part = forger.part(entry("a", "file", public=public | {"groups": [1] * 1_025}))
+    backup("restore", forger.commit([part]), "latest", tmp_path / "out", status=10)

@@ -343,7 +343,7 @@ pub(super) fn link_weight(pair: &Pair) -> usize {
     1 + pair
         .source()
         .as_restored()
-        .map_or(0, |it| it.parts() / PARTS_PER_NAME)
+        .map_or(0, |it| it.weight() / PARTS_PER_NAME)
 }
 
 fn in_groups<T>(items: Vec<T>, len: usize) -> impl Iterator<Item = Vec<T>> {

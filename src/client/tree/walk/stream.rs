@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 
 /// A walk reads no further entry while the files in progress have this many parts, at 48 bytes each.
 /// A small hostile repository can describe any number of files with millions of parts each.
+/// Extended attributes and histories count as parts too.
 pub(super) const HELD_PARTS_MAX: usize = 1 << 18;
 
 /// The walk of a depth-first stream. It holds fewer than twice [`HELD_PARTS_MAX`] parts, plus those
@@ -53,7 +54,7 @@ impl Walk for StreamWalk<'_> {
                     && parts < HELD_PARTS_MAX
                     && let Some(entry) = self.entries.next().await
                 {
-                    parts += entry.as_ref().map_or(0, RestoreEntry::parts);
+                    parts += entry.as_ref().map_or(0, RestoreEntry::weight);
                     batch.push(entry);
                 }
                 if batch.is_empty() {

@@ -127,3 +127,14 @@ async fn files_with_many_parts_are_held_one_at_a_time() {
     let next = walk.next_steps(10).await.unwrap();
     assert!(matches!(&next[..], [Step::Leaf(pair)] if relative(&pair.path) == "b"));
 }
+
+#[tokio::test]
+async fn extended_attributes_end_a_batch_as_parts_do() {
+    let mut file = entry("/a", RestoreContent::File(Arc::default()));
+    let names = (0..HELD_PARTS_MAX / 32).map(|it| format!("user.{it}"));
+    file.xattrs = Xattrs(names.map(|name| (name, "v".into())).collect());
+    let top = entry("/", RestoreContent::Dir(Box::default(), DirOrigin::Plain));
+    let entries = [top].into_iter().chain(std::iter::repeat_n(file, 100));
+    let mut walk = StreamWalk::new(stream::iter(entries.map(Ok)).boxed());
+    assert!(walk.next_steps(100).await.unwrap().len() <= 17);
+}
