@@ -1,0 +1,199 @@
+"""A copy is never more open than its source: lost groups, later Deny statements, and stale settings."""
+
+import itertools
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from e2e.harness import Cluster
+
+pytestmark = pytest.mark.slow
+
+NOBODY = 65534
+# The modes of a source, and those of a copy that lacks its group.
+MODES = {"private": ("0640", "0600"), "shared": ("0664", "0644"), "shut-out": ("0604", "0600")}
+
+_numbers = itertools.count(1)
+
+
+@pytest.fixture(scope="module")
+def sites():
+    with Cluster(os.environ["DFS"]) as one, Cluster(os.environ["DFS"]) as other:
+        for cluster in (one, other):
+            cluster.env["DFS_LOG_SEGMENT_SIZE"] = "2MiB"
+            cluster.start(1)
+        one.dfs("user", "create", "ann", "--group", "staff", "--group", "dev")
+        one.dfs("group", "create", "hr")
+        yield one, other
+
+
+@pytest.fixture
+def top(sites):
+    path = f"/tree-{next(_numbers)}"
+    sites[0].dfs("mkdir", path)
+    return path
+
+
+def run(cluster, top, commands, *user, status=0):
+    """Runs commands in which @ stands for `top`, and returns the standard error of the last."""
+    for command in commands.split(";"):
+        result = cluster.dfs(*user, *command.replace("@", top).split(), input=b"text", status=status)
+    return result.stderr.decode()
+
+
+def mode_and_group(cluster, path):
+    info = cluster.json("stat", path)
+    return info["mode"], info["group"]
+
+
+def put_group_files(cluster, top):
+    """Gives Ann files of a group that she is not in, and `of-GROUP` for each of her own."""
+    files = [(name, mode, "hr") for name, (mode, _) in MODES.items()]
+    for name, mode, group in [*files, ("of-dev", "640", "dev"), ("of-staff", "640", "staff")]:
+        run(cluster, f"{top}/d/{name}", f"put -p - @; chown ann:{group} @; chmod {mode} @")
+    run(cluster, top, "chown ann:staff @ @/d")
+
+
+@pytest.mark.parametrize("verb", ["cp -r", "cp", "clone", "restore", "restore versions"])
+def test_the_rights_of_a_group_do_not_pass_to_another(verb, sites, top, tmp_path):
+    here, _ = sites
+    if verb == "restore versions":
+        run(here, top, "policy set -y @ --versioning enabled")
+    put_group_files(here, top)
+    files = " ".join(f"@/d/{name}" for name in [*MODES, "of-dev"])
+    restore = f"backup restore -a {tmp_path}/repo latest dfs:@/copy"
+    commands = {
+        "cp -r": "cp -r -a @/d @/copy",
+        "cp": f"mkdir @/copy; cp -a {files} @/copy/",
+        "clone": "snapshot create @/d one; snapshot clone @/d one @/copy",
+    }.get(verb, f"backup create @/d {tmp_path}/repo; {restore}; {restore}")
+    run(here, top, commands, *here.login("ann"))
+    for name, (_, mode) in MODES.items():
+        assert mode_and_group(here, f"{top}/copy/{name}") == (mode, "staff")
+    assert mode_and_group(here, f"{top}/copy/of-dev") == ("0640", "dev")
+
+
+def test_a_move_that_copies_gives_no_rights_to_another_group(sites, top):
+    here, _ = sites
+    run(here, top, "mkdir @/d; policy set -y @/d --versioning enabled")
+    put_group_files(here, top)
+    run(here, top, "mv @/d/private @/d/of-dev @/", *here.login("ann"))
+    assert mode_and_group(here, f"{top}/private") == ("0600", "staff")
+    assert mode_and_group(here, f"{top}/of-dev") == ("0640", "dev")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it changes the group of local files")
+@pytest.mark.parametrize("verb", ["put -r -a", "sync -a"])
+def test_an_upload_gives_only_the_rights_of_the_users_own_group(verb, sites, top, tmp_path):
+    here, _ = sites
+    for name, group in [("own", os.getegid()), ("foreign", NOBODY)]:
+        (tmp_path / name).write_text("text")
+        (tmp_path / name).chmod(0o640)
+        os.chown(tmp_path / name, -1, group)
+    run(here, top, "chown ann @")
+    run(here, top, f"{verb} {tmp_path} dfs:@/copy", *here.login("ann"))
+    assert mode_and_group(here, f"{top}/copy/own") == ("0640", "staff")
+    assert mode_and_group(here, f"{top}/copy/foreign") == ("0600", "staff")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it runs dfs as another local user")
+@pytest.mark.parametrize("verb", ["get", "sync", "restore"])
+def test_a_download_gives_only_the_rights_of_the_users_own_group(verb, sites, top):
+    here, _ = sites
+    put_group_files(here, top)
+    with tempfile.TemporaryDirectory() as home:
+        binary = shutil.copy(here.binary, home)
+        identity = shutil.copy(here.login("ann")[1], home)
+        for path in [home, identity]:
+            os.chown(path, NOBODY, NOBODY)
+
+        def dfs(command):
+            args = [binary, "--json", "--identity", identity, *command.replace("@", top).split()]
+            user = {"user": NOBODY, "group": NOBODY, "extra_groups": [], "env": {"HOME": home}}
+            return subprocess.run(args, cwd=home, stdout=subprocess.PIPE, check=True, **user).stdout
+
+        if verb == "restore":
+            dfs("backup create @/d repo")
+        commands = {"get": "get -r -a @/d copy", "sync": "sync -a dfs:@/d copy"}
+        command = commands.get(verb, "backup restore -a repo latest copy")
+        dfs(command)
+        again = dfs(command)
+        assert verb != "sync" or json.loads(again)["updated"] == 0, again
+        modes = {it.name: f"{it.stat().st_mode & 0o777:04o}" for it in Path(home, "copy").iterdir()}
+    expected = {name: mode for name, (_, mode) in MODES.items()}
+    assert modes == expected | {"of-dev": "0600", "of-staff": "0600" if verb == "restore" else "0640"}
+
+
+def set_policy(cluster, bucket, effect, principal):
+    statement = {"Effect": effect, "Principal": principal, "Action": "s3:GetObject"}
+    policy = {"Statement": [statement | {"Resource": f"arn:aws:s3:::{bucket}/*"}]}
+    cluster.s3().put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
+
+
+@pytest.mark.parametrize("verb", ["cp", "clone", "restore"])
+@pytest.mark.parametrize("is_nested", [True, False])
+def test_the_copy_of_a_snapshot_stays_closed_if_a_deny_was_added_later(verb, is_nested, sites, top, tmp_path):
+    here, _ = sites
+    bob = here.login("bob")
+    bucket = here.bucket()
+    source, file = ("/s3", f"{bucket}/f") if is_nested else (f"/s3/{bucket}", "f")
+    name = top[1:]
+    run(here, f"/s3/{bucket}", f"put - @/f; chmod -R 755 @; snapshot create {source} {name}")
+    set_policy(here, bucket, "Deny", {"AWS": "bob"})
+    here.dfs(*bob, "cat", f"{source}/.snap/{name}/{file}", status=5)
+    if verb == "restore":
+        run(here, top, f"backup create --snapshot {name} {source} {tmp_path}/repo")
+    command = {
+        "cp": f"cp -r {source}/.snap/{name} @/copy",
+        "clone": f"snapshot clone {source} {name} @/copy",
+        "restore": f"backup restore -a {tmp_path}/repo latest dfs:@/copy",
+    }[verb]
+    said = run(here, top, command, status=None)
+    [copy] = [it for it in here.dfs("find", top).stdout.decode().split() if it.endswith(f"/{file}")]
+    here.dfs(*bob, "cat", copy, status=5)
+    assert "after the snapshot" in said
+    if not is_nested:
+        # A rollback is meant to undo a later policy.
+        run(here, source, f"snapshot rollback --yes @ {name}")
+        here.dfs(*bob, "cat", f"{source}/f")
+    here.s3().delete_bucket_policy(Bucket=bucket)
+
+
+def test_a_mirror_clears_what_one_partial_run_has_set_and_later_ones_have_left(new_cluster):
+    here, there = new_cluster(1), new_cluster(1)
+    bucket = here.bucket()
+    top = f"/s3/{bucket}"
+    mirror = f"mirror --to {there.nodes[0].data / 'admin.dfs'} /s3 /s3"
+    run(here, top, f"user create late; put - @/f; chmod 600 @/f; mkdir @/d; {mirror}")
+    set_policy(here, bucket, "Allow", "*")
+    run(here, top, "quota set @/d --entries 5; put - @/g; chown late @/g")
+    run(here, top, mirror, status=10)
+    run(there, top, "quota set @ --entries 77")
+    assert there.raw("GET", f"/{bucket}/f", signed=False).status == 200
+
+    here.s3().delete_bucket_policy(Bucket=bucket)
+    run(here, top, "quota rm @/d; acl set user:late:r @")
+    for _ in range(3):
+        run(here, top, mirror, status=10)
+    # Those of the last complete run, of the run that has set the settings, and of the last one.
+    assert len(here.json("snapshot", "ls", "/s3")["snapshots"]) <= 3
+    there.dfs("user", "create", "late")
+    run(here, top, mirror)
+    assert there.raw("GET", f"/{bucket}/f", signed=False).status == 403
+    assert [it["max_entries"] for it in there.json("quota", "get", f"{top}/d")["quotas"]] == [77]
+    assert len(here.json("snapshot", "ls", "/s3")["snapshots"]) == 1
+
+
+def test_a_restore_and_a_rollback_raise_no_ceiling(sites, top, tmp_path):
+    here, _ = sites
+    run(here, top, "ceiling set @ --max-retention 100d; snapshot create @ one")
+    run(here, top, f"backup create @ {tmp_path}/repo; ceiling set @ --max-retention 1d")
+    for command in [f"backup restore -a {tmp_path}/repo latest dfs:@", "snapshot rollback --yes @ one"]:
+        said = run(here, top, command)
+        assert here.json("ceiling", "get", top)["policy"]["max_retention_ms"]["value"] == 86_400_000
+        assert "settings left out: ceilings" in said
