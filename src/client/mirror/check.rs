@@ -6,7 +6,7 @@ use crate::transfer::settings::DirSettings;
 use crate::tree::attrs::{AttrMapper, SHARED_RIGHTS};
 use crate::tree::compare::{attrs_of, is_dir, is_implicit, may_be_copy, own_policy};
 use crate::tree::remote::RemoteTree;
-use crate::tree::run::Base;
+use crate::tree::run::{Base, EarlierSource};
 use crate::tree::walk::{DiffWalk, EntryDiff, RenameMap, find_renames};
 use dfs_access::PolicyFields;
 use dfs_core::error::Result;
@@ -258,15 +258,15 @@ pub(super) async fn find_unapplied(
 
 /// Returns whether a directory has a setting in `old` that it lacks in `new`, and one in `target` too.
 pub(super) async fn has_stale_setting(
-    old: &RemoteTree,
+    old: EarlierSource,
     new: &RemoteTree,
     target: &RemoteTree,
 ) -> Result<bool> {
-    let mut walk = DiffWalk::start(Some(old), new, Arc::default()).await?;
+    let mut walk = DiffWalk::start(Some(&old.tree), new, old.renames.into()).await?;
     while let Some(entries) = walk.next_entries().await? {
         // What the mirror cannot read, it has not copied.
         for entry in entries.into_iter().flatten() {
-            let before = old.settings_of(entry.old_entry()).await?;
+            let before = old.tree.settings_of(entry.old_entry()).await?;
             if before == DirSettings::default() {
                 continue;
             }

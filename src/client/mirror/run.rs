@@ -11,8 +11,9 @@ use crate::transfer::progress::{NoProgress, Progress};
 use crate::tree::attrs::AttrMapper;
 use crate::tree::keep::{Keep, Verb};
 use crate::tree::remote::RemoteTree;
-use crate::tree::run::Base;
+use crate::tree::run::{Base, EarlierSource};
 use crate::tree::verbs::apply::ApplyJob;
+use crate::tree::walk::find_renames;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{CopyKind, DfsPath, Name, SnapshotOrigin};
 use dfs_proto::{DirSnapshots, LockScope, SnapshotInfo};
@@ -184,7 +185,6 @@ impl MirrorRun<'_> {
         };
         let copy = self.history.copy_of(snapshot).expect("it is common");
         Ok(Some(Base {
-            other_sources: Vec::new(),
             source: self.source.snapshot(&snapshot.name)?,
             target: self.target.snapshot(&copy.name)?,
             time: snapshot.attrs.created,
@@ -331,17 +331,19 @@ impl MirrorRun<'_> {
         let mut base = self.base(0)?;
         if let Some(base) = &mut base {
             base.is_complete &= is_incremental;
-            for snapshot in self.history.since_complete() {
-                let tree = self.source.snapshot(&snapshot.name)?;
-                if tree.root != source.root && tree.root != base.source.root {
-                    base.other_sources.push(tree);
-                }
+        }
+        let mut earlier_sources = Vec::new();
+        for snapshot in self.history.since_complete() {
+            let root = self.source.root.snapshot(&snapshot.name)?;
+            if root != source.root && base.as_ref().is_none_or(|it| it.source.root != root) {
+                earlier_sources.push(self.earlier_source(snapshot, source).await?);
             }
         }
         let job = ApplyJob {
             source,
             target: &self.target,
             base: base.as_ref(),
+            earlier_sources: &earlier_sources,
             is_foreign: self.is_foreign,
             mapper: &self.mapper,
             options: &self.options.apply,
@@ -349,6 +351,14 @@ impl MirrorRun<'_> {
         };
         let applied = job.run().await?;
         Ok(self.report.add_pass(applied))
+    }
+
+    /// Returns a snapshot of the source, with the renames that lead from it to `new`.
+    async fn earlier_source(&self, old: &SnapshotInfo, new: &RemoteTree) -> Result<EarlierSource> {
+        let tree = self.source.snapshot(&old.name)?;
+        let renames = find_renames(&tree, new, old.attrs.created).await?;
+        let renames = renames.iter().collect();
+        Ok(EarlierSource { tree, renames })
     }
 
     /// Verifies the target's newest snapshot against the source's, and records a complete run.
@@ -419,9 +429,9 @@ impl MirrorRun<'_> {
         let Some(newest) = recent.first().filter(|_| recent.contains(&snapshot)) else {
             return Ok(false);
         };
-        let old = self.source.snapshot(&snapshot.name)?;
         let new = self.source.snapshot(&newest.name)?;
-        has_stale_setting(&old, &new, &self.target).await
+        let old = self.earlier_source(snapshot, &new).await?;
+        has_stale_setting(old, &new, &self.target).await
     }
 
     async fn remove_obsolete(&mut self) -> Result<()> {

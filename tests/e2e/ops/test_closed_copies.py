@@ -189,6 +189,20 @@ def test_a_mirror_clears_what_one_partial_run_has_set_and_later_ones_have_left(n
     assert len(here.json("snapshot", "ls", "/s3")["snapshots"]) == 1
 
 
+def test_a_mirror_clears_the_setting_of_a_directory_that_is_renamed_between_partial_runs(new_cluster):
+    here, there = new_cluster(1), new_cluster(1)
+    mirror = f"mirror --to {there.nodes[0].data / 'admin.dfs'} @ @"
+    run(here, "/top", f"user create late; mkdir -p @/a; {mirror}; put - @/g; chown late @/g")
+    for change in ["mv @/a @/b; quota set @/b --entries 5", "quota rm @/b; acl set user:late:r @/b"]:
+        run(here, "/top", change)
+        run(here, "/top", mirror, status=10)
+    run(here, "/top", "mv @/b @/c")
+    run(here, "/top", mirror, status=10)
+    there.dfs("user", "create", "late")
+    run(here, "/top", mirror)
+    assert there.json("quota", "get", "/top/c")["quotas"] == []
+
+
 def test_a_restore_and_a_rollback_raise_no_ceiling(sites, top, tmp_path):
     here, _ = sites
     run(here, top, "ceiling set @ --max-retention 100d; snapshot create @ one")

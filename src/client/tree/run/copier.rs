@@ -25,8 +25,13 @@ pub(crate) struct Base {
     pub(crate) has_same_names: bool,
     /// The target has all of the base, so only the differences from it need to be copied.
     pub(crate) is_complete: bool,
-    /// Other states of the source, whose settings the target may have because runs have failed.
-    pub(crate) other_sources: Vec<RemoteTree>,
+}
+
+/// A state of the source that a failed run has copied in part, so the target may have its settings.
+pub(crate) struct EarlierSource {
+    pub(crate) tree: RemoteTree,
+    /// The renames in the source since.
+    pub(crate) renames: RenameMap,
 }
 
 pub(super) struct Copier<'a> {
@@ -38,6 +43,7 @@ pub(super) struct Copier<'a> {
     pub(super) target_side: &'a Side,
     pub(super) target: &'a dyn Target,
     pub(super) base: Option<&'a Base>,
+    pub(super) earlier_sources: &'a [EarlierSource],
     /// How the source is walked. `None`: it is a backup.
     pub(super) walk: Option<MergeOptions>,
     /// The walk compares the source with the base, instead of the target.

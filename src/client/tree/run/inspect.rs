@@ -413,14 +413,16 @@ impl Copier<'_> {
         if self.rules.keep.verb != Verb::Mirror || self.rules.resets_settings {
             return Ok(None);
         }
-        let Some(base) = self.base.filter(|_| *present != DirSettings::default()) else {
-            return Ok(Some(DirSettings::default()));
-        };
-        let former = self.source_renames.former_path(&pair.path);
         let mut all = DirSettings::default();
-        for tree in [&base.source].into_iter().chain(&base.other_sources) {
+        if *present == all {
+            return Ok(Some(all));
+        }
+        let base = self.base.map(|it| (&it.source, self.source_renames));
+        let earlier = self.earlier_sources.iter();
+        let earlier = Vec::from_iter(earlier.map(|it| (&it.tree, &it.renames)));
+        for (tree, renames) in base.into_iter().chain(earlier) {
             let found = Side::cluster(tree)
-                .look_up(Vec::from_iter(former.clone()))
+                .look_up(Vec::from_iter(renames.former_path(&pair.path)))
                 .await?;
             let entry = found.into_iter().next().transpose()?.flatten();
             all.add_missing(settings_of(Some(tree), entry.as_ref()).await?);

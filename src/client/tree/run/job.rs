@@ -12,7 +12,7 @@ use crate::tree::entry::{Pair, TreeEntry};
 use crate::tree::keep::Verb;
 use crate::tree::plan::{Comparison, Removals, Rules};
 use crate::tree::remote::RemoteTree;
-use crate::tree::run::copier::{Base, Copier, Renamed};
+use crate::tree::run::copier::{Base, Copier, EarlierSource, Renamed};
 use crate::tree::run::planner::Pass;
 use crate::tree::run::quotas::check_quotas;
 use crate::tree::run::renames::Renamer;
@@ -39,6 +39,7 @@ pub(in crate::tree) struct Job<'a> {
     /// Its top is created if it is missing.
     pub(in crate::tree) target: Side,
     pub(in crate::tree) base: Option<&'a Base>,
+    pub(in crate::tree) earlier_sources: &'a [EarlierSource],
     pub(in crate::tree) excludes: Excludes,
     pub(in crate::tree) mapper: &'a AttrMapper,
     pub(in crate::tree) progress: &'a dyn Progress,
@@ -94,6 +95,7 @@ impl<'a> Job<'a> {
             source,
             target,
             base: None,
+            earlier_sources: &[],
             excludes: Excludes::default(),
             mapper,
             progress,
@@ -218,11 +220,7 @@ impl<'a> Job<'a> {
             return Ok(prelude);
         };
         let renames = find_renames(&base.source, source, base.time).await?;
-        for rename in &renames {
-            prelude
-                .source_renames
-                .insert(rename.from.clone(), rename.to.clone());
-        }
+        prelude.source_renames = renames.iter().collect();
         // A dry run that lists the target would not see them.
         if base.has_same_names && (!self.rules.dry_run || self.is_incremental(&prelude)) {
             let dry_run = self.rules.dry_run;
@@ -300,6 +298,7 @@ impl<'a> Job<'a> {
             target_side: &self.target,
             target,
             base: self.base,
+            earlier_sources: self.earlier_sources,
             walk: options,
             is_incremental,
             looks_up: rules.comparison != Comparison::None && !lists_target,

@@ -7,7 +7,7 @@ use crate::tree::entry::TreeEntry;
 use crate::tree::keep::Verb;
 use crate::tree::plan::{Comparison, Removals, Rules};
 use crate::tree::remote::RemoteTree;
-use crate::tree::run::{Base, Job, Source};
+use crate::tree::run::{Base, EarlierSource, Job, Source};
 use crate::tree::walk::Side;
 use crate::upload::options::PutOptions;
 use dfs_core::error::Result;
@@ -46,6 +46,7 @@ pub(crate) struct ApplyJob<'a> {
     /// A live tree. It is created if it is missing.
     pub(crate) target: &'a RemoteTree,
     pub(crate) base: Option<&'a Base>,
+    pub(crate) earlier_sources: &'a [EarlierSource],
     /// The target is a foreign tree, whose own settings go too.
     pub(crate) is_foreign: bool,
     pub(crate) mapper: &'a AttrMapper,
@@ -86,6 +87,7 @@ impl<'a> ApplyJob<'a> {
             });
             let job = Job {
                 base: self.base,
+                earlier_sources: self.earlier_sources,
                 ..Job::new(
                     rules,
                     Source::Tree(source, top.into()),

@@ -65,6 +65,7 @@ impl<'a> Snapshots<'a> {
             source: &source,
             target: &in_place,
             base: None,
+            earlier_sources: &[],
             is_foreign: false,
             mapper: &mapper,
             options,

@@ -84,12 +84,12 @@ async fn roll_back(
         time,
         has_same_names: true,
         is_complete: true,
-        other_sources: Vec::new(),
     };
     let job = ApplyJob {
         source: &source,
         target: &live,
         base: Some(&base),
+        earlier_sources: &[],
         is_foreign: false,
         mapper: &mapper,
         options,

@@ -9,6 +9,7 @@ use crate::tree::entry::{Pair, TreeEntry};
 use crate::tree::remote::RemoteTree;
 use crate::tree::walk::diff::start_diff;
 use crate::tree::walk::merge::{MergeOptions, MergeWalk};
+use crate::tree::walk::renames::RenameMap;
 use crate::tree::walk::step::{Step, Walk};
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
@@ -27,6 +28,16 @@ const DIRS_MAX: usize = 1 << 15;
 pub(crate) struct Rename {
     pub(crate) from: DfsPath,
     pub(crate) to: DfsPath,
+}
+
+impl<'a> FromIterator<&'a Rename> for RenameMap {
+    fn from_iter<I: IntoIterator<Item = &'a Rename>>(renames: I) -> RenameMap {
+        let mut map = RenameMap::default();
+        for rename in renames {
+            map.insert(rename.from.clone(), rename.to.clone());
+        }
+        map
+    }
 }
 
 /// The entries that only one state has under their paths.
