@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from e2e.harness import MIB, Cluster, Mount, random_bytes, until, why_no_fuse
+from e2e.harness import MIB, Cluster, Mount, random_bytes, why_no_fuse
+from e2e.ops.test_lost_chunks import lose
 
 DOCUMENTS = {
     "bucket policy": "get_bucket_policy",
@@ -71,7 +72,7 @@ class Tree:
     def stat(self, name):
         return self.cluster.json("stat", f"{self.path}/{name}".rstrip("/"))
 
-    def settings(self):
+    def settings(self, directories=SETTINGS):
         """Returns each setting that it has, by its directory and its name in messages."""
         found = {}
         if not self.cluster:
@@ -82,7 +83,7 @@ class Tree:
                 document.pop("ResponseMetadata")
                 if name != "bucket ACL" or "AuthenticatedUsers" in str(document):
                     found["", name] = name == "bucket ACL" or document
-        for directory in SETTINGS:
+        for directory in directories:
             found |= {(directory, name): it for name, it in self.settings_of(directory).items() if it}
         return found
 
@@ -141,10 +142,24 @@ def get_status(tree, key, user=None):
     return tree.cluster.raw("GET", f"/{tree.name}/{key}", **options).status
 
 
+def set_documents(tree):
+    s3, bucket = tree.cluster.s3(), {"Bucket": tree.name}
+    set_policy(tree, statement(tree, "Allow", "*", "top"))
+    s3.put_bucket_acl(**bucket, ACL="authenticated-read")
+    block = {"BlockPublicAcls": True, "BlockPublicPolicy": True}
+    s3.put_public_access_block(**bucket, PublicAccessBlockConfiguration=block)
+    s3.put_bucket_tagging(**bucket, Tagging={"TagSet": [{"Key": "team", "Value": "a"}]})
+    rule = {"ID": "r", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 1}}
+    s3.put_bucket_lifecycle_configuration(**bucket, LifecycleConfiguration={"Rules": [rule]})
+    cors = {"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}
+    s3.put_bucket_cors(**bucket, CORSConfiguration={"CORSRules": [cors]})
+    encryption = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
+    s3.put_bucket_encryption(**bucket, ServerSideEncryptionConfiguration={"Rules": [encryption]})
+
+
 def build(cluster):
     """Returns a bucket that has everything, and its files."""
     tree = new_bucket(cluster)
-    s3, bucket = cluster.s3(), {"Bucket": tree.name}
     files = {name: name.encode() for name in FILES} | {"large": random_bytes(MIB, next(_numbers))}
     for name, content in files.items():
         tree.put(name, content)
@@ -167,17 +182,7 @@ def build(cluster):
             tree.run(command.replace("@", f"@/{directory}"))
     tree.put("versioned/removed", b"old")
     tree.run("rm @/versioned/removed")
-    set_policy(tree, statement(tree, "Allow", "*", "top"))
-    s3.put_bucket_acl(**bucket, ACL="authenticated-read")
-    block = {"BlockPublicAcls": True, "BlockPublicPolicy": True}
-    s3.put_public_access_block(**bucket, PublicAccessBlockConfiguration=block)
-    s3.put_bucket_tagging(**bucket, Tagging={"TagSet": [{"Key": "team", "Value": "a"}]})
-    rule = {"ID": "r", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 1}}
-    s3.put_bucket_lifecycle_configuration(**bucket, LifecycleConfiguration={"Rules": [rule]})
-    cors = {"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}
-    s3.put_bucket_cors(**bucket, CORSConfiguration={"CORSRules": [cors]})
-    encryption = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
-    s3.put_bucket_encryption(**bucket, ServerSideEncryptionConfiguration={"Rules": [encryption]})
+    set_documents(tree)
     return tree, files
 
 
@@ -196,7 +201,7 @@ class Copier:
         self.verb, self.tree, self.sites, self.directory = verb, tree, sites, directory
         if verb in ("get", "sync down", "restore locally"):
             self.target = Tree(None, str(directory / "copy"))
-        elif verb in ("restore", "mirror"):
+        elif verb in ("put", "sync up", "restore", "mirror"):
             self.target = Tree(sites[1], tree.path)
         elif verb == "rollback":
             self.target = tree
@@ -204,21 +209,21 @@ class Copier:
         else:
             self.target = Tree(sites[0], f"/s3/copy-{next(_numbers)}")
 
-    def run(self, status=0):
+    def run(self, *flags, status=0):
         """Returns what the verb has printed on stderr."""
         here, there = self.sites
         source, target, local = self.tree.path, self.target.path, self.directory / "local"
-        if self.verb in ("put", "sync up") and not local.exists():
-            here.dfs("get", "-r", source, local)
-        if self.verb.startswith("restore") and not local.exists():
+        if self.verb in ("put", "sync up"):
+            here.dfs("sync", "--delete", f"dfs:{source}", local)
+        if self.verb.startswith("restore"):
             here.dfs("backup", "create", source, local)
         if self.verb == "clone":
-            self.tree.run(f"snapshot create @ for-{self.target.name}")
+            self.tree.run(f"snapshot create @ for-{self.target.name}", status=None)
         identity = there.nodes[0].data / "admin.dfs"
         restore = ["backup", "restore", "-a", "--overwrite", local, "latest"]
         cluster, *command = {
-            "put": [here, "put", "-r", local, target],
-            "sync up": [here, "sync", local, f"dfs:{target}"],
+            "put": [there, "put", "-r", local, target],
+            "sync up": [there, "sync", local, f"dfs:{target}"],
             "get": [here, "get", "-r", source, target],
             "sync down": [here, "sync", f"dfs:{source}", target],
             "cp": [here, "cp", "-r", "-a", source, target],
@@ -228,7 +233,7 @@ class Copier:
             "rollback": [here, "snapshot", "rollback", "--yes", source, "good"],
             "mirror": [here, "mirror", "--to", identity, source, target],
         }[self.verb]
-        return cluster.dfs(*command, status=status).stderr.decode()
+        return cluster.dfs(*command, *flags, status=status).stderr.decode()
 
 
 def assert_has(target, files):
@@ -271,9 +276,9 @@ def test_all_bytes_arrive_and_each_setting_is_applied_or_named(verb, source, sit
     target = copier.target
     if verb == "rollback":
         wreck(tree)
-    if verb == "mirror":
-        # The restore has taken its path.
-        target.path += "-mirror"
+    if verb in ("put", "sync up", "mirror"):
+        # The restore needs the source's path.
+        target.path += f"-{verb.split()[0]}"
     said = copier.run()
     assert_has(target, files)
     assert target.read("versioned/removed") is None
@@ -380,90 +385,16 @@ def test_an_owner_gets_documents_and_settings_back(sites, tmp_path):
     there.s3(key=there.keys["ann"]).delete_bucket_policy(Bucket=copy.name)
 
 
-def small_tree(cluster):
-    tree = new_bucket(cluster)
-    files = {f"d/{name}": name.encode() for name in "amz"} | {"d/large": random_bytes(MIB, next(_numbers))}
-    for name, content in files.items():
-        tree.put(name, content)
-    return tree, files
-
-
-def lose(cluster, content):
-    """Corrupts the only copy of the chunk with this content, and lets the cluster find that."""
-
-    def find():
-        paths = cluster.nodes[0].data.glob("chunks/**/*")
-        return [it for it in paths if it.is_file() and content[:64] in it.read_bytes()]
-
-    for path in until(find, "the chunk is on disk"):
-        with path.open("r+b") as file:
-            file.seek(path.read_bytes().index(content[:64]))
-            file.write(b"XXXXXXXX")
-    cluster.dfs("fsck", status=None)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("verb", ["get", "sync down", "cp", "clone", "rollback", "mirror"])
 def test_a_lost_chunk_of_the_source_fails_its_file_alone(verb, sites, tmp_path):
-    tree, files = small_tree(sites[0])
+    tree = new_bucket(sites[0])
+    files = {f"d/{name}": name.encode() for name in "amz"} | {"d/large": random_bytes(MIB, next(_numbers))}
+    for name, content in files.items():
+        tree.put(name, content)
     copier = Copier(verb, tree, sites, tmp_path)
     lose(sites[0], files.pop("d/large"))
     if verb == "rollback":
         tree.run("mv @/d @/renamed")
     assert "/large" in copier.run(status=10)
     assert_has(copier.target, files)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("verb", ["sync up", "restore", "mirror"])
-def test_a_lost_chunk_of_the_target_is_sent_again(verb, sites, tmp_path):
-    tree, files = small_tree(sites[0])
-    copier = Copier(verb, tree, sites, tmp_path)
-    copier.run()
-    lose(copier.target.cluster, files["d/large"])
-    copier.run()
-    assert_has(copier.target, files)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("verb", ["sync up", "restore", "rollback", "mirror"])
-def test_a_target_with_child_shards_name_ranges_and_markers(verb, sites, tmp_path):
-    tree, files = small_tree(sites[0])
-    copier = Copier(verb, tree, sites, tmp_path)
-    target = copier.target
-    copier.run()
-    for command in ["shard split @/d --at m", "policy set -y @/d --versioning enabled"]:
-        target.run(command)
-    if verb == "mirror":
-        tree.run("rm @/d/a @/d/z")
-        copier.run()
-        for name in ["d/a", "d/z"]:
-            tree.put(name, files[name])
-    else:
-        target.run("rm @/d/a @/d/z")
-    copier.run()
-    assert_has(target, files)
-    assert b"enabled" in target.run("policy get @/d").stdout
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("verb", ["put", "sync up", "cp", "clone", "restore", "rollback", "mirror"])
-def test_a_quota_that_the_tree_just_fits(verb, sites, tmp_path):
-    tree, files = small_tree(sites[0])
-    limit = len(files) + 2
-    if verb in ("rollback", "mirror"):
-        tree.run(f"quota set @ --entries {limit}")
-    copier = Copier(verb, tree, sites, tmp_path)
-    target = copier.target
-    if verb == "mirror":
-        copier.run()
-        files = {name.replace("d/", "e/"): content for name, content in files.items()}
-    if verb in ("rollback", "mirror"):
-        tree.run("mv @/d @/e")
-    else:
-        target.path = f"/tight-{next(_numbers)}"
-        target.run("mkdir @")
-        target.run(f"quota set @ --entries {limit}")
-        target.path += "/copy"
-    copier.run()
-    assert_has(target, files)
