@@ -200,14 +200,14 @@ def test_a_rollback_keeps_the_history_and_the_setting(cluster, v):
 
 
 @pytest.mark.slow
-def test_no_copy_carries_the_setting_or_a_lock(cluster, directory, v, tmp_path):
+def test_only_a_restore_with_archive_carries_the_setting_or_a_lock(cluster, directory, v, tmp_path):
     cluster.dfs("policy", "set", v, *RETENTION)
     put(cluster, f"{v}/f")
     cluster.dfs("snapshot", "create", v, "s")
     cluster.dfs("backup", "create", v, tmp_path / "repo")
     cluster.dfs("cp", "-ra", v, f"{directory}/cp")
     cluster.dfs("snapshot", "clone", v, "s", f"{directory}/clone")
-    cluster.dfs("backup", "restore", "-a", tmp_path / "repo", "latest", f"dfs:{directory}/restore")
+    cluster.dfs("backup", "restore", tmp_path / "repo", "latest", f"dfs:{directory}/restore")
     for _ in range(2):
         cluster.dfs("mirror", "--to", cluster.login("admin")[1], v, f"{directory}/mirror")
     for copy in ["cp", "clone", "restore", "mirror"]:
@@ -216,6 +216,8 @@ def test_no_copy_carries_the_setting_or_a_lock(cluster, directory, v, tmp_path):
     for _ in range(2):
         cluster.dfs("backup", "restore", "-a", tmp_path / "repo", "latest", f"dfs:{v}/again")
     assert kinds(cluster, f"{v}/again/f") == ["file"]
+    cluster.dfs("backup", "restore", "-a", tmp_path / "repo", "latest", f"dfs:{directory}/archive")
+    assert_retained(cluster, "rm", "--purge", f"{directory}/archive/f")
 
 
 @pytest.mark.slow

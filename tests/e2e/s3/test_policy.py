@@ -442,10 +442,10 @@ def test_the_public_access_block_covers_acls_and_policies(cluster, s3, bucket):
 
 
 @pytest.mark.slow
-def test_no_copy_carries_a_policy_and_no_rollback_or_sync_changes_one(cluster, s3, bucket, tmp_path):
+def test_no_copy_carries_a_policy_and_only_a_rollback_changes_one(cluster, s3, bucket, tmp_path):
     top = f"/s3/{bucket}"
     s3.put_object(Bucket=bucket, Key="k")
-    put_policy(s3, bucket, rule("Allow", "*", "GetObject", "*"))
+    first = put_policy(s3, bucket, rule("Allow", "*", "GetObject", "*"))
     cluster.dfs("snapshot", "create", top, "s")
     cluster.dfs("cp", "-r", "-a", top, f"{top}-copy")
     cluster.dfs("snapshot", "clone", top, "s", f"{top}-clone")
@@ -454,8 +454,11 @@ def test_no_copy_carries_a_policy_and_no_rollback_or_sync_changes_one(cluster, s
     for copy in [f"{bucket}-{name}" for name in ["copy", "clone", "sync"]]:
         assert keys_of(s3, copy) == ["k"]
         assert error_of(s3.get_bucket_policy, Bucket=copy) == (404, "NoSuchBucketPolicy")
-    text = put_policy(s3, bucket, rule("Allow", "*", "ListBucket", ""))
-    for command in [["snapshot", "rollback", top, "s"], ["sync", "-a", tmp_path / "local", f"dfs:{top}"]]:
+    later = put_policy(s3, bucket, rule("Allow", "*", "ListBucket", ""))
+    for command, text in [
+        (["sync", "-a", tmp_path / "local", f"dfs:{top}"], later),
+        (["snapshot", "rollback", top, "s"], first),
+    ]:
         cluster.dfs("xattr", "set", top, "user.later", "1")
         cluster.dfs(*command)
         assert cluster.dfs("xattr", "ls", top).stdout == b""
