@@ -499,6 +499,63 @@ def test_a_killed_backup_leaves_earlier_ones_whole_and_its_packs_to_the_next(sub
     assert subject.content() == new
 
 
+def kill_at_change(cluster, args, observe, count):
+    """Kills a command once `observe()` has changed `count` times. Returns False if it has ended earlier."""
+    seen = [observe()]
+
+    def is_due():
+        if (state := observe()) != seen[-1]:
+            seen.append(state)
+        return len(seen) > count or process.poll() is not None
+
+    with started(cluster, *args) as process:
+        until(is_due, "the command makes progress", interval=0)
+    return process.returncode == -signal.SIGKILL
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("verb", ["create", "prune", "restore locally", "restore"])
+def test_a_command_that_is_killed_at_any_point_is_finished_by_the_next(subject, verb):
+    cluster, repository = subject.cluster, subject.repository
+    for _ in range(3):
+        # Each backup replaces most of the data, so that a prune rewrites the first pack.
+        subject.put({f"d{number % 3}/{number}": os.urandom(300_000) for number in range(6)})
+        subject.put({f"kept/{os.urandom(4).hex()}": os.urandom(100_000)})
+        subject.create()
+    files = subject.content()
+    if verb == "create":
+        files |= subject.put({"new": os.urandom(2 * MIB)})
+    saved = shutil.copytree(repository, subject.work / "saved")
+    (local, read_local), (remote, read_remote) = subject.targets()
+    remote_path = remote.removeprefix("dfs:")
+    args, read = {
+        "create": (subject.create_args(), subject.content),
+        "prune": (["backup", "prune", "--yes", "--keep-last", "1", repository], subject.content),
+        "restore locally": (subject.restore_args(local, "-a", "-j1"), read_local),
+        "restore": (subject.restore_args(remote, "-a", "-j1"), read_remote),
+    }[verb]
+
+    def observe():
+        if verb == "restore":
+            return [cluster.api("GET", f"/v1/files{remote_path}/{name}").status for name in files]
+        return [names for top in (repository, local) for _, _, names in os.walk(top)]
+
+    for count in [1, 2, 3, 5, 8]:
+        for path in (repository, local):
+            shutil.rmtree(path, ignore_errors=True)
+        shutil.copytree(saved, repository)
+        cluster.dfs("rm", "-r", "--purge", remote_path, status=None)
+        was_killed = kill_at_change(cluster, args, observe, count)
+        cluster.dfs("backup", "verify", repository)
+        cluster.dfs(*args)
+        cluster.dfs("backup", "verify", repository)
+        assert read() == files
+        if not was_killed:
+            break
+    assert count > 1, "it was killed at least once"
+    assert verb != "prune" or len(subject.backups()) == 1
+
+
 @pytest.mark.root
 def test_a_full_disk_fails_a_backup_or_a_restore_and_loses_nothing(subject):
     disk = subject.work / "disk"

@@ -4,6 +4,7 @@ import datetime
 import json
 import os
 import shutil
+import signal
 
 import pytest
 
@@ -336,6 +337,27 @@ def test_a_killed_restore_is_finished_without_duplicates(source):
                 assert version["VersionId"] == latest["VersionId"], "an old version is never current"
     source.restore("-a")
     source.assert_copied()
+
+
+@pytest.mark.slow
+def test_a_directory_that_is_swapped_during_a_restore_gets_no_version(source):
+    cluster, copy = source.cluster, f"/s3/{source.copy}"
+    bob = cluster.login("bob")
+    set_versioning(source.s3, source.name)
+    cluster.dfs("mkdir", f"{source.path}/private", copy)
+    cluster.dfs("chmod", "700", f"{source.path}/private")
+    cluster.dfs("chmod", "777", source.path, copy)
+    for number in range(6):
+        put(source.s3, source.name, f"private/{number}", os.urandom(400_000))
+    source.back_up()
+    with started(cluster, *source.restore_args("-a", "-j1", "--bwlimit", "400KiB")) as restore:
+        until(lambda: cluster.dfs("stat", f"{copy}/private/0", status=None).returncode == 0, "it has begun")
+        restore.send_signal(signal.SIGSTOP)
+        cluster.dfs(*bob, "mv", f"{copy}/private", f"{copy}/moved")
+        cluster.dfs(*bob, "mkdir", f"{copy}/private")
+        restore.send_signal(signal.SIGCONT)
+        status = restore.wait(60)
+    assert (cluster.dfs("ls", f"{copy}/private").stdout, status) == (b"", 10)
 
 
 @pytest.mark.slow

@@ -38,6 +38,8 @@ def test_a_rollback_restores_limits_and_copies_name_them(new_cluster, tmp_path):
     cluster.dfs("quota", "set", "/t/d", "--entries", "7")
     cluster.dfs("ceiling", "set", "/t/d", "--no-compliance")
     cluster.dfs("snapshot", "create", "/t", "s")
+    cluster.dfs("quota", "rm", "/t/d")
+    assert cluster.dfs("snapshot", "diff", "/t", "s").stdout == b"A /t/d\n"
     cluster.dfs("rmdir", "/t/d")
     cluster.dfs("snapshot", "rollback", "--yes", "/t", "s")
     assert cluster.json("quota", "get", "/t/d")["quotas"][0]["max_entries"] == 7

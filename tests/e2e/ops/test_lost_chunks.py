@@ -183,7 +183,8 @@ def test_a_forced_removal_names_a_loss_that_a_backup_repairs(new_cluster, tmp_pa
 
 
 @pytest.mark.slow
-def test_a_backup_repairs_an_erasure_code_after_a_recovery(new_cluster, tmp_path):
+@pytest.mark.parametrize("verb", ["repair", "restore"])
+def test_a_backup_repairs_an_erasure_code_after_a_recovery(new_cluster, tmp_path, verb):
     cluster = new_cluster()
     cluster.dfs("mkdir", "/data")
     cluster.dfs("policy", "set", "/data", *CODED)
@@ -197,7 +198,10 @@ def test_a_backup_repairs_an_erasure_code_after_a_recovery(new_cluster, tmp_path
     for _ in range(2):
         cluster.add_node()
     cluster.wait_for_status(lambda it: all(n["state"] != "joining" for n in it["nodes"]), "all have joined")
-    assert repair(cluster, tmp_path / "repo")["repaired"] > 0
+    if verb == "repair":
+        assert repair(cluster, tmp_path / "repo")["repaired"] > 0
+    else:
+        cluster.dfs("backup", "restore", "-a", "--overwrite", tmp_path / "repo", "latest", "dfs:/data")
     check(cluster, files)
     wait_until_nothing_is_lost(cluster)
 

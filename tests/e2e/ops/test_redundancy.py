@@ -130,6 +130,18 @@ def test_a_copy_rewrites_only_weaker_chunks(cluster):
     check(cluster, "/batch-copy", large, "3x")
 
 
+@pytest.mark.slow
+def test_a_snapshot_keeps_its_redundancy_and_its_clone_gets_the_stronger_one(cluster):
+    make(cluster, "/raised", CODED)
+    data = put(cluster, "/raised/f")
+    cluster.dfs("snapshot", "create", "/raised", "s")
+    make(cluster, "/raised", ["--replicas", "3"])
+    assert apply(cluster, "/raised")["rewritten"] == 1
+    check(cluster, "/raised/.snap/s/f", data, "2+1")
+    cluster.dfs("snapshot", "clone", "/raised", "s", "/raised/clone")
+    check(cluster, "/raised/clone/f", data, "3x")
+
+
 def test_gateways_obey_the_policy(cluster, s3, bucket):
     root = f"/s3/{bucket}"
     make(cluster, root, CODED)

@@ -1,14 +1,18 @@
 """Rollback and mirror match entries by file id, remove last, and fail one entry at a time."""
 
 import itertools
+import json
 import os
 import random
 import stat
+import time
 from pathlib import Path
 
 import pytest
 
-from e2e.harness import Cluster
+from e2e.harness import MIB, Cluster, Repeater, error_of, random_bytes, until
+from e2e.ops.test_backup import started
+from e2e.ops.test_lost_chunks import lose
 
 _numbers = itertools.count(1)
 
@@ -324,3 +328,188 @@ def test_a_dry_run_fails_where_a_parent_is_missing(sites, top, tmp_path):
     here.dfs("put", "-n", tmp_path / "f", f"{top}/none/f", status=3)
     here.dfs("cp", "-n", f"{top}/f", f"{top}/none/f", status=3)
     here.dfs("get", "-n", f"{top}/f", tmp_path / "none/f", status=3)
+
+
+def test_the_quota_of_a_directory_does_not_bind_the_one_that_gets_its_name_back(sites, top):
+    here, _ = sites
+    run(here, top, "mkdir -p @/d/1 @/d/2 @/d/3; snapshot create @ good")
+    run(here, top, "mv @/d @/old; mkdir @/d; quota set @/d --entries 2; snapshot rollback @ good")
+    assert list(state_of(here, top)) == ["d", "d/1", "d/2", "d/3"]
+
+
+@pytest.mark.slow
+def test_a_rollback_erases_no_old_version_by_the_policy_that_it_restores(sites, top):
+    here, _ = sites
+    run(here, top, "mkdir @/d; policy set -y @/d --keep-versions 0; put - @/d/f; snapshot create @ good")
+    run(here, top, "policy set -y @/d --keep-versions 5")
+    for content in [b"2", b"3"]:
+        here.dfs("put", "--overwrite", "-", f"{top}/d/f", input=content)
+    run(here, top, "snapshot rollback @ good")
+    assert here.dfs("cat", f"{top}/d/f").stdout == b"new"
+    assert here.dfs("cat", "--version", "2", f"{top}/d/f").stdout == b"2"
+
+
+@pytest.mark.slow
+def test_a_renamed_directory_keeps_its_own_snapshots_in_a_rollback_and_a_mirror(sites, top):
+    here, there = sites
+    run(here, top, "put -p - @/d/f; snapshot create @ good; snapshot create @/d own")
+    mirror(sites, top)
+    run(there, top, "snapshot create @/d own")
+    run(here, top, "mv @/d @/e")
+    mirror(sites, top)
+    run(there, top, "cat @/e/.snap/own/f")
+    run(here, top, "snapshot rollback @ good; cat @/d/.snap/own/f")
+
+
+# --- Buckets ---
+
+
+def publish(cluster, bucket, keys):
+    allow = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+    allow["Resource"] = f"arn:aws:s3:::{bucket}/{keys}"
+    cluster.s3().put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": [allow]}))
+
+
+def unsigned(cluster, bucket, key):
+    return cluster.raw("GET", f"/{bucket}/{key}", signed=False).status
+
+
+@pytest.mark.slow
+def test_a_rollback_renames_no_later_file_into_a_public_prefix(sites):
+    here, _ = sites
+    bucket = here.bucket()
+    top = f"/s3/{bucket}"
+    publish(here, bucket, "public/*")
+    run(here, top, "put -p - @/public/f; snapshot create @ good")
+    run(here, top, "mv @/public @/private; put - @/private/secret")
+    with Repeater(lambda: unsigned(here, bucket, "public/secret")) as reads:
+        run(here, top, "snapshot rollback @ good")
+    assert 200 not in reads.results
+    assert unsigned(here, bucket, "public/f") == 200
+
+
+@pytest.mark.slow
+def test_a_rollback_restores_no_grant_while_a_later_file_stays(sites):
+    here, _ = sites
+    bucket = here.bucket()
+    top = f"/s3/{bucket}"
+    publish(here, bucket, "*")
+    run(here, top, "put - @/f; snapshot create @ good")
+    here.s3().delete_bucket_policy(Bucket=bucket)
+    run(here, top, "put - @/secret")
+    token = here.json("lock", f"{top}/secret")["token"]
+    here.dfs("snapshot", "rollback", top, "good", status=10)
+    assert error_of(here.s3().get_bucket_policy, Bucket=bucket) == (404, "NoSuchBucketPolicy")
+    assert unsigned(here, bucket, "secret") == 403
+    run(here, top, f"unlock --token {token} @/secret; snapshot rollback @ good")
+    assert unsigned(here, bucket, "f") == 200
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("accident", ["mv @ @-renamed", "rm -r --purge @"])
+def test_a_bucket_that_is_rolled_back_keeps_its_protection(accident, new_cluster):
+    cluster = new_cluster(1)
+    s3, bucket = cluster.s3(), cluster.bucket()
+    top = f"/s3/{bucket}"
+    s3.put_object(Bucket=bucket, Key="f", ACL="public-read")
+    s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+    run(cluster, top, "policy set -y @ --versioning enabled; quota set @ --entries 7")
+    run(cluster, top, f"snapshot create /s3 good; {accident}; snapshot rollback /s3 good; cat @/f")
+    assert unsigned(cluster, bucket, "f") == 403
+    assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == "Enabled"
+    assert cluster.json("quota", "get", top)["quotas"][0]["max_entries"] == 7
+
+
+@pytest.mark.slow
+def test_a_mirror_keeps_the_time_and_the_etag_of_an_object(sites):
+    here, there = sites
+    there.bucket()
+    key = {"Bucket": here.bucket(), "Key": "f"}
+    here.s3().put_object(**key, Body=b"text")
+    original = here.s3().head_object(**key)
+    until(lambda: time.time() > original["LastModified"].timestamp() + 1, "the next second has begun")
+    mirror(sites, f"/s3/{key['Bucket']}")
+    copy = there.s3().head_object(**key)
+    assert (copy["ETag"], copy["LastModified"]) == (original["ETag"], original["LastModified"])
+
+
+# --- A mirror always has a way on ---
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "changes, renamed, large",
+    [
+        ("mv @/f @/g", "g", "g"),
+        ("rm -r @/d; mv @/e @/d", "d/of-e", "large"),
+        ("mkdir -p @/n/m; mv @/d @/n/m/d; mv @/f @/e/f", "n/m/d", "n/m/d/large"),
+    ],
+    ids=["file", "exchange", "new parents"],
+)
+def test_a_mirror_that_is_killed_after_a_rename_is_finished_by_the_next(changes, renamed, large, sites, top):
+    here, there = sites
+    put_files(here, top, ["f", "d/of-d", "e/of-e"])
+    mirror(sites, top)
+    run(here, top, changes)
+    here.dfs("put", "--overwrite", "-", f"{top}/{large}", input=os.urandom(2 * MIB))
+    identity = there.nodes[0].data / "admin.dfs"
+    with started(here, "mirror", "--bwlimit", "16KiB", "--to", identity, top, top) as first:
+        until(lambda: there.dfs("stat", f"{top}/{renamed}", status=None).returncode == 0, "it has renamed")
+        assert first.poll() is None
+    mirror(sites, top)
+    assert state_of(there, top) == state_of(here, top)
+
+
+@pytest.mark.slow
+def test_a_mirror_goes_on_after_it_has_left_markers_in_a_child_shard(sites, top):
+    here, there = sites
+    put_files(here, top, ["logs/monday/f"])
+    mirror(sites, top)
+    run(there, top, "policy set -y @/logs --versioning enabled; shard split @/logs")
+    mirror(sites, top)
+    run(here, top, "rm -r @/logs/monday")
+    for _ in range(2):
+        mirror(sites, top)
+    there.dfs("stat", f"{top}/logs/monday/f", status=3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("obstacle", ["locked versions", "long path"])
+def test_an_entry_that_the_target_can_never_take_fails_alone(obstacle, sites, top):
+    here, there = sites
+    target = f"{top}/{'t' * 255}"
+    command = ["mirror", "--to", there.nodes[0].data / "admin.dfs", top, target]
+    run(there, top, "mkdir @; policy set -y @ --object-lock --retain-for 1d")
+    run(here, top, "put -p - @/d/f")
+    here.dfs(*command)
+    deep = "/".join(["n" * 255] * 15)
+    run(here, top, f"put -p - @/{deep}" if obstacle == "long path" else "rm -r @/d; put - @/d")
+    for name in ["one", "two"]:
+        run(here, top, f"put - @/{name}")
+        here.dfs(*command, status=10)
+        newest = there.json("snapshot", "ls", target)["snapshots"][-1]["name"]
+        run(there, target, f"cat @/.snap/{newest}/{name}")
+
+
+@pytest.mark.slow
+def test_a_mirror_overwrites_a_target_from_which_a_lost_file_was_removed(new_cluster):
+    sites = here, there = new_cluster(1), new_cluster(1)
+    content = random_bytes(MIB)
+    here.dfs("put", "-p", "-", "/t/f", input=content)
+    mirror(sites, "/t")
+    lose(there, content)
+    there.dfs("rm", "/t/f")
+    mirror(sites, "/t", status=4)
+    mirror(sites, "/t", "--overwrite")
+    assert there.dfs("cat", "/t/f").stdout == content
+
+
+@pytest.mark.slow
+def test_failing_back_keeps_a_redundancy_that_the_second_site_lacks(new_cluster):
+    here, there = new_cluster(3), new_cluster(1)
+    run(here, "/t", "mkdir -p @/d; policy set @/d --ec 2+1")
+    mirror((here, there), "/t")
+    run(there, "/t", "put - @/d/f")
+    mirror((there, here), "/t", "--overwrite")
+    assert b"2+1" in here.dfs("policy", "get", "/t/d").stdout
+    run(here, "/t", "cat @/d/f")
