@@ -16,6 +16,7 @@ use futures::future::{BoxFuture, try_join};
 use std::sync::Arc;
 
 /// The check of one state of the target.
+#[derive(Clone, Copy)]
 pub(super) struct TargetCheck<'a> {
     /// The live tree or a snapshot.
     pub(super) target: &'a RemoteTree,

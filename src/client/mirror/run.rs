@@ -388,6 +388,20 @@ impl MirrorRun<'_> {
         };
         let previous = self.base(1)?;
         let mut difference = check.run(previous.as_ref()).await?.foreign_change;
+        if !is_complete
+            && difference.is_some()
+            && let Some(saved) = &self.report.saved_as
+        {
+            // An entry that `force` has failed to overwrite is as this run has saved it.
+            let saved = Base {
+                source: sources[0].clone(),
+                target: self.target.snapshot(saved)?,
+                time: original.attrs.created,
+                has_same_names: false,
+                is_complete: false,
+            };
+            difference = check.run(Some(&saved)).await?.foreign_change;
+        }
         // Only the totals reveal that another writer has undone a creation or a removal.
         if is_complete && difference.is_none() && copy.attrs.entries != original.attrs.entries {
             let in_source = previous.as_ref().map(|base| &base.source);

@@ -513,3 +513,18 @@ def test_failing_back_keeps_a_redundancy_that_the_second_site_lacks(new_cluster)
     mirror((there, here), "/t", "--overwrite")
     assert b"2+1" in here.dfs("policy", "get", "/t/d").stdout
     run(here, "/t", "cat @/d/f")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_base", [False, True])
+def test_a_foreign_entry_that_a_mirror_cannot_remove_fails_alone(has_base, sites, top):
+    here, there = sites
+    if has_base:
+        mirror(sites, top)
+    run(there, top, "mkdir -p @/foreign; snapshot create @/foreign own")
+    run(here, top, "put - @/new")
+    for flags in [["--overwrite"], []]:
+        assert b"/foreign: " in mirror(sites, top, *flags, status=10).stderr
+    run(there, top, "cat @/new; snapshot rm --yes @/foreign own")
+    mirror(sites, top)
+    assert state_of(there, top) == state_of(here, top)
