@@ -19,7 +19,7 @@ REMOTE = ["put", "sync up", "cp", "clone", "restore", "rollback", "mirror"]
 LOCAL = ["get", "sync down", "restore locally"]
 FLAGS = {verb: ["--overwrite"] for verb in ["put", "get", "cp"]}
 FLAGS |= {verb: ["-a", "--delete"] for verb in ["sync up", "sync down"]}
-REMOVING = ["sync up", "sync down", "rollback", "mirror"]
+EXACT = ["sync up", "sync down", "clone", "rollback", "mirror"]
 # A rollback adds these settings, but never clears them.
 ADDED = ["quota", "ceilings", "versioning", "Object Lock", "default retention", "snapshot schedules"]
 TWINS = ["twin", "twin-changed", "twin-private", "twin-same"]
@@ -42,12 +42,10 @@ class Cell:
         else:
             self.copier.run()
         # The tree that gets the condition. A local directory can have few, so there it is the source.
-        self.tree = Tree(self.target.cluster, self.target.path)
-        if verb in LOCAL:
-            self.tree = self.source
-        self.expected = self.new if verb in REMOVING else self.old | self.new
+        self.tree = self.source if verb in LOCAL else Tree(self.target.cluster, self.target.path)
         if verb == "clone":
-            self.expected = self.old | {f"clone/d/{name}": it for name, it in self.new.items()}
+            self.target.path += "/d/clone"
+        self.expected = self.new if verb in EXACT else self.old | self.new
 
     def local(self, files):
         """Writes the files to a new local directory. They differ in time from those of any other."""
@@ -67,6 +65,8 @@ class Cell:
     def usage(self, unit):
         """Returns the least quota in which the verb must succeed."""
         files = self.expected
+        if self.verb == "clone":
+            files = self.old | {f"clone/d/{name}": it for name, it in files.items()}
         if self.verb in ("put", "sync up", "cp", "restore"):
             # These do not wait for room.
             files = {
@@ -81,7 +81,7 @@ class Cell:
         root = Path(self.target.path, "d")
         if self.verb not in LOCAL:
             root = self.work / os.urandom(4).hex()
-            self.tree.run(f"get -r -a @/d {root}")
+            self.target.run(f"get -r -a @/d {root}")
         files = {str(it.relative_to(root)): (it, it.stat()) for it in root.rglob("*") if it.is_file()}
         return {
             name: (it.read_bytes(), stat.S_IMODE(info.st_mode), info.st_nlink)
@@ -155,7 +155,7 @@ def every_setting(cell):
 
 
 # The exit status of each verb; None if it cannot meet the condition. Within one cluster, a chunk that the
-# target has lost is lost in the source too. A mirror's remedy for a changed target is --overwrite.
+# target has lost is lost in the source too. A mirror rolls a changed target back only with --overwrite.
 # fmt: off
 TABLE = {
     #                   put  sync cp   clone restore rollback mirror get   sync  restore
@@ -166,9 +166,9 @@ TABLE = {
     name_ranges:       [0,   0,   0,   0,    0,      0,       0,     0,    0,    0],
     hard_links:        [0,   0,   0,   0,    0,      0,       4,     0,    0,    0],
     delete_markers:    [0,   0,   0,   0,    0,      0,       4,     0,    0,    0],
-    every_setting:     [0,   0,   0,   0,    0,      0,       0,     0,    0,    0],
+    every_setting:     [0,   0,   0,   0,    0,      0,       4,     0,    0,    0],
     # Last, because no verb skips a subtree in a cluster that knows of a lost chunk.
-    lost_chunks:       [0,   0,   10,  10,   0,      10,      0,     10,   0,    0],
+    lost_chunks:       [0,   0,   10,  10,   0,      10,      0,     0,    0,    0],
 }
 # fmt: on
 CELLS = [
@@ -182,13 +182,11 @@ CELLS = [
 @pytest.mark.parametrize("condition, verb, status", CELLS)
 def test_every_verb_against_every_target(condition, verb, status, sites, tmp_path):  # noqa: F811
     cell = Cell(verb, sites, tmp_path)
-    own_settings = cell.tree.settings(["d"]) if verb == "rollback" else {}
+    is_rolled_back = verb == "rollback" or status == 4
+    own_settings = cell.tree.settings(["d"]) if is_rolled_back else {}
     remedy = condition(cell)
     if verb != "rollback":
         cell.change(cell.old, cell.new)
-    if verb == "clone":
-        cell.target.path += "/d/clone"
-        before = cell.read()
     settings = cell.tree.settings(["d"])
     flags = FLAGS.get(verb, [])
 
@@ -203,10 +201,7 @@ def test_every_verb_against_every_target(condition, verb, status, sites, tmp_pat
         settings = cell.tree.settings(["d"])
         cell.copier.run(*flags)
 
-    expected = {name: (content, mode_of(name), 1) for name, content in cell.expected.items()}
-    if verb == "clone":
-        expected |= before
-    assert cell.read() == expected
-    if verb == "rollback":
+    assert cell.read() == {name: (content, mode_of(name), 1) for name, content in cell.expected.items()}
+    if is_rolled_back:
         settings = own_settings | {key: it for key, it in settings.items() if key[1] in ADDED}
     assert cell.tree.settings(["d"]) == settings
