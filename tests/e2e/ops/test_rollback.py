@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from e2e.harness import MIB, Cluster, Repeater, error_of, random_bytes, until
-from e2e.ops.test_backup import started
+from e2e.ops.test_backup import kill_at_change, started
 from e2e.ops.test_lost_chunks import lose
 
 _numbers = itertools.count(1)
@@ -359,6 +359,21 @@ def test_a_renamed_directory_keeps_its_own_snapshots_in_a_rollback_and_a_mirror(
     mirror(sites, top)
     run(there, top, "cat @/e/.snap/own/f")
     run(here, top, "snapshot rollback @ good; cat @/d/.snap/own/f")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_a_killed_rollback_is_finished_by_the_next(count, sites, top):
+    here, _ = sites
+    put_files(here, top, [f"{name}/{number}" for name in "abc" for number in range(20)])
+    here.dfs("snapshot", "create", top, "good")
+    good = state_of(here, top)
+    run(here, top, "mv @/a @/x; mv @/b @/a; rm -r @/c; put --overwrite - @/x/0; put -p - @/new/f")
+    command = ["snapshot", "rollback", "-j1", top, "good"]
+    was_killed = kill_at_change(here, command, lambda: here.api("GET", f"/v1/dirs{top}").body, count)
+    assert was_killed or count > 1
+    here.dfs(*command)
+    assert state_of(here, top) == good
 
 
 # --- Buckets ---
