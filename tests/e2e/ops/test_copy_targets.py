@@ -192,8 +192,7 @@ def test_every_verb_against_every_target(condition, verb, status, sites, tmp_pat
 
     said = cell.copier.run(*flags, status=status)
     if status == 10:
-        assert "/d/large" in said
-        assert [it for it in said.splitlines() if "/d/" in it and "/d/large" not in it] == []
+        assert [name for name in cell.new if f"/d/{name}: " in said] == ["large"], said
     if status == 4:
         cell.copier.run("--overwrite")
     elif status:
