@@ -6,6 +6,7 @@
 //! - `check`: finds changes of the target that the mirror has not made
 
 mod check;
+mod finish;
 mod history;
 mod report;
 mod run;

@@ -4,7 +4,7 @@
 use crate::api::options::OpIds;
 use crate::client::{Client, Snapshots};
 use crate::lock::{LockGuard, LockOptions};
-use crate::mirror::check::{TargetCheck, TargetState, find_unapplied, has_stale_setting};
+use crate::mirror::check::{TargetCheck, TargetState};
 use crate::mirror::history::{MirrorHistory, PARTIAL_SUFFIX};
 use crate::mirror::report::{MirrorOptions, MirrorReport};
 use crate::transfer::progress::{NoProgress, Progress};
@@ -30,14 +30,14 @@ const LOCK_OPTIONS: LockOptions = LockOptions {
     wait: Duration::from_secs(15),
 };
 
-struct MirrorRun<'a> {
-    source: RemoteTree,
-    target: RemoteTree,
-    history: MirrorHistory,
-    mapper: AttrMapper,
-    options: &'a MirrorOptions,
+pub(super) struct MirrorRun<'a> {
+    pub(super) source: RemoteTree,
+    pub(super) target: RemoteTree,
+    pub(super) history: MirrorHistory,
+    pub(super) mapper: AttrMapper,
+    pub(super) options: &'a MirrorOptions,
     progress: &'a dyn Progress,
-    report: MirrorReport,
+    pub(super) report: MirrorReport,
     /// The target has the names of the base: no interrupted run has renamed any, and no other writer.
     has_base_names: bool,
     /// The target has no base, and is overwritten.
@@ -179,7 +179,7 @@ async fn run(
 
 impl MirrorRun<'_> {
     /// Returns a snapshot that both sides have: 0 is the newest.
-    fn base(&self, age: usize) -> Result<Option<Base>> {
+    pub(super) fn base(&self, age: usize) -> Result<Option<Base>> {
         let Some(snapshot) = self.history.common().get(age).copied() else {
             return Ok(None);
         };
@@ -194,7 +194,7 @@ impl MirrorRun<'_> {
     }
 
     /// Checks that each entry of the target comes from the base or from one of these snapshots.
-    async fn check_target(&self, pending: &[SnapshotInfo]) -> Result<TargetState> {
+    pub(super) async fn check_target(&self, pending: &[SnapshotInfo]) -> Result<TargetState> {
         let base = self.base(0)?;
         let mut sources = Vec::new();
         for snapshot in pending {
@@ -354,146 +354,14 @@ impl MirrorRun<'_> {
     }
 
     /// Returns a snapshot of the source, with the renames that lead from it to `new`.
-    async fn earlier_source(&self, old: &SnapshotInfo, new: &RemoteTree) -> Result<EarlierSource> {
+    pub(super) async fn earlier_source(
+        &self,
+        old: &SnapshotInfo,
+        new: &RemoteTree,
+    ) -> Result<EarlierSource> {
         let tree = self.source.snapshot(&old.name)?;
         let renames = find_renames(&tree, new, old.attrs.created).await?;
         let renames = renames.iter().collect();
         Ok(EarlierSource { tree, renames })
     }
-
-    /// Verifies the target's newest snapshot against the source's, and records a complete run.
-    /// Otherwise removes that snapshot, and returns the relative path of a difference: no later run
-    /// would notice a change that is part of its base.
-    async fn verify_base(&mut self) -> Result<Option<DfsPath>> {
-        let original = self.history.common()[0].clone();
-        let is_complete = self.history.is_complete(&original);
-        let copy = self
-            .history
-            .copy_of(&original)
-            .expect("it is common")
-            .clone();
-        let target = self.target.snapshot(&copy.name)?;
-        let mut sources = vec![self.source.snapshot(&original.name)?];
-        if !is_complete {
-            // An entry that has failed is as an earlier run has left it.
-            for earlier in self.history.source.iter().filter(|it| **it != original) {
-                sources.push(self.source.snapshot(&earlier.name)?);
-            }
-        }
-        let check = TargetCheck {
-            target: &target,
-            sources: &sources,
-            is_unfinished: !is_complete,
-            mapper: &self.mapper,
-        };
-        let previous = self.base(1)?;
-        let mut difference = check.run(previous.as_ref()).await?.foreign_change;
-        if !is_complete
-            && difference.is_some()
-            && let Some(saved) = &self.report.saved_as
-        {
-            // An entry that `force` has failed to overwrite is as this run has saved it.
-            let saved = Base {
-                source: sources[0].clone(),
-                target: self.target.snapshot(saved)?,
-                time: original.attrs.created,
-                has_same_names: false,
-                is_complete: false,
-            };
-            difference = check.run(Some(&saved)).await?.foreign_change;
-        }
-        // Only the totals reveal that another writer has undone a creation or a removal.
-        if is_complete && difference.is_none() && copy.attrs.entries != original.attrs.entries {
-            let in_source = previous.as_ref().map(|base| &base.source);
-            difference = find_unapplied(in_source, &sources[0], &target, &self.mapper).await?;
-        }
-        if is_complete && copy.attrs.bytes != original.attrs.bytes {
-            difference.get_or_insert_with(DfsPath::root);
-        }
-        if difference.is_some() {
-            remove_snapshots(&self.target, vec![copy], &mut self.history.target).await?;
-        } else if is_complete {
-            let snapshots = self.source.client.snapshots();
-            let as_of = Some(original.attrs.created);
-            let root = &self.source.root;
-            snapshots
-                .record_copy(root, CopyKind::Mirror, as_of, &OpIds::Automatic)
-                .await?;
-        }
-        Ok(difference)
-    }
-
-    /// Returns the newest pending snapshot, and the older ones from which the target still has an entry
-    /// that a later run has failed to replace. Without them, that entry would look foreign.
-    async fn pending_in_use(&self) -> Result<Vec<SnapshotInfo>> {
-        let mut in_use = self.history.pending();
-        for index in (1..in_use.len()).rev() {
-            let older = in_use.remove(index);
-            if self.check_target(&in_use).await?.foreign_change.is_some() {
-                in_use.insert(index, older);
-            }
-        }
-        Ok(in_use)
-    }
-
-    /// Returns whether the target may still have a setting of a snapshot that the newest one lacks.
-    /// Without the snapshot, that setting would look like the target's own.
-    async fn explains_setting(&self, snapshot: &SnapshotInfo) -> Result<bool> {
-        let recent = self.history.since_complete();
-        let Some(newest) = recent.first().filter(|_| recent.contains(&snapshot)) else {
-            return Ok(false);
-        };
-        let new = self.source.snapshot(&newest.name)?;
-        let old = self.earlier_source(snapshot, &new).await?;
-        has_stale_setting(old, &new, &self.target).await
-    }
-
-    async fn remove_obsolete(&mut self) -> Result<()> {
-        let in_use = self.pending_in_use().await?;
-        let mut in_source = Vec::new();
-        for snapshot in self.history.obsolete_in_source() {
-            if !in_use.contains(&snapshot) && !self.explains_setting(&snapshot).boxed().await? {
-                in_source.push(snapshot);
-            }
-        }
-        retire_snapshots(&self.source, in_source, &mut self.history.source).await?;
-        let in_target = self.history.obsolete_in_target(self.options.keep);
-        retire_snapshots(&self.target, in_target, &mut self.history.target).await
-    }
-}
-
-/// Like [`remove_snapshots`], but leaves those that are held to a later run.
-async fn retire_snapshots(
-    tree: &RemoteTree,
-    snapshots: Vec<SnapshotInfo>,
-    known: &mut Vec<SnapshotInfo>,
-) -> Result<()> {
-    for snapshot in snapshots {
-        tree.client
-            .snapshots()
-            .retire(&tree.root, &snapshot)
-            .await?;
-        known.retain(|it| *it != snapshot);
-    }
-    Ok(())
-}
-
-/// Removes snapshots of a tree, also from the list of the `known` ones.
-async fn remove_snapshots(
-    tree: &RemoteTree,
-    snapshots: Vec<SnapshotInfo>,
-    known: &mut Vec<SnapshotInfo>,
-) -> Result<()> {
-    for snapshot in snapshots {
-        match tree
-            .client
-            .snapshots()
-            .remove_listed(&tree.root, &snapshot, true, &OpIds::Automatic)
-            .await
-        {
-            Err(error) if !error.is(Reason::NoSuchSnapshot) => return Err(error),
-            _ => known.retain(|it| *it != snapshot),
-        }
-    }
-    Ok(())
 }
