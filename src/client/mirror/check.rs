@@ -10,9 +10,10 @@ use crate::tree::run::{Base, EarlierSource};
 use crate::tree::walk::{DiffWalk, EntryDiff, RenameMap, find_renames};
 use dfs_access::PolicyFields;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, Policy, SET_ID_BITS, Xattrs};
+use dfs_core::types::{DfsPath, DirTag, Policy, SET_ID_BITS, Xattrs};
 use dfs_proto::{AttrChanges, EntryInfo};
 use futures::future::{BoxFuture, try_join};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The check of one state of the target.
@@ -24,6 +25,8 @@ pub(super) struct TargetCheck<'a> {
     pub(super) sources: &'a [RemoteTree],
     /// A run may have been interrupted, so entries may lack the attributes that are set last.
     pub(super) is_unfinished: bool,
+    /// A directory with one of these tags has only the files that this run has written.
+    pub(super) new_dirs: &'a Arc<HashSet<DirTag>>,
     pub(super) mapper: &'a AttrMapper,
 }
 
@@ -53,6 +56,7 @@ impl<'a> TargetCheck<'a> {
             let renames = Arc::new(renames);
             let old = base.map(|base| &base.target);
             let mut walk = DiffWalk::start(old, self.target, renames.clone()).await?;
+            walk.skip_files_of(self.new_dirs.clone());
             let mut next = walk.next_entries().await?;
             while let Some(entries) = next.take_if(|_| state.foreign_change.is_none()) {
                 (next, state.foreign_change) =

@@ -34,6 +34,7 @@ impl MirrorRun<'_> {
             target: &target,
             sources: &sources,
             is_unfinished: !is_complete,
+            new_dirs: &self.new_dirs,
             mapper: &self.mapper,
         };
         let previous = self.base(1)?;

@@ -11,14 +11,17 @@ use crate::transfer::progress::{NoProgress, Progress};
 use crate::tree::attrs::AttrMapper;
 use crate::tree::keep::{Keep, Verb};
 use crate::tree::remote::RemoteTree;
-use crate::tree::run::{Base, EarlierSource};
+use crate::tree::run::{Base, EarlierSource, MirrorPass};
 use crate::tree::verbs::apply::ApplyJob;
 use crate::tree::walk::find_renames;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{CopyKind, DfsPath, Name, SnapshotOrigin};
+use dfs_core::types::{CopyKind, DfsPath, DirTag, Name, SnapshotOrigin};
 use dfs_proto::{DirSnapshots, LockScope, SnapshotInfo};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The name in the target that a run locks. No entry of that name is created.
@@ -42,6 +45,8 @@ pub(super) struct MirrorRun<'a> {
     has_base_names: bool,
     /// The target has no base, and is overwritten.
     is_foreign: bool,
+    /// See [`MirrorPass::new_dirs`]; those of the last pass.
+    pub(super) new_dirs: Arc<HashSet<DirTag>>,
 }
 
 impl<'a> Snapshots<'a> {
@@ -159,6 +164,7 @@ async fn run(
         report: MirrorReport::default(),
         has_base_names: true,
         is_foreign: false,
+        new_dirs: Arc::default(),
     };
     let common = run.history.common();
     let is_own_base = common
@@ -205,6 +211,7 @@ impl MirrorRun<'_> {
             target: &self.target,
             sources: &sources,
             is_unfinished: !pending.is_empty(),
+            new_dirs: &Arc::default(),
             mapper: &self.mapper,
         };
         check.run(base.as_ref()).await
@@ -339,17 +346,22 @@ impl MirrorRun<'_> {
                 earlier_sources.push(self.earlier_source(snapshot, source).await?);
             }
         }
+        let pass = MirrorPass {
+            is_foreign: self.is_foreign,
+            earlier_sources,
+            new_dirs: Mutex::default(),
+        };
         let job = ApplyJob {
             source,
             target: &self.target,
             base: base.as_ref(),
-            earlier_sources: &earlier_sources,
-            is_foreign: self.is_foreign,
+            mirror: Some(&pass),
             mapper: &self.mapper,
             options: &self.options.apply,
             progress: self.progress,
         };
         let applied = job.run().await?;
+        self.new_dirs = pass.new_dirs.into_inner().into();
         Ok(self.report.add_pass(applied))
     }
 

@@ -9,7 +9,7 @@ use crate::tree::tally::Tally;
 use crate::tree::target::Target;
 use crate::tree::walk::{MergeOptions, RenameMap, Side};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, FileId, WallTime};
+use dfs_core::types::{DfsPath, DirTag, FileId, WallTime};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -25,6 +25,15 @@ pub(crate) struct Base {
     pub(crate) has_same_names: bool,
     /// The target has all of the base, so only the differences from it need to be copied.
     pub(crate) is_complete: bool,
+}
+
+/// What one pass of a mirror knows beyond its base, and what it finds out.
+pub(crate) struct MirrorPass {
+    /// The target is a foreign tree, whose own settings go too.
+    pub(crate) is_foreign: bool,
+    pub(crate) earlier_sources: Vec<EarlierSource>,
+    /// The tags that the directories which it has created have, unless another writer has changed them.
+    pub(crate) new_dirs: Mutex<HashSet<DirTag>>,
 }
 
 /// A state of the source that a failed run has copied in part, so the target may have its settings.

@@ -12,7 +12,7 @@ use crate::tree::entry::{Pair, TreeEntry};
 use crate::tree::keep::Verb;
 use crate::tree::plan::{Comparison, Removals, Rules};
 use crate::tree::remote::RemoteTree;
-use crate::tree::run::copier::{Base, Copier, EarlierSource, Renamed};
+use crate::tree::run::copier::{Base, Copier, MirrorPass, Renamed};
 use crate::tree::run::planner::Pass;
 use crate::tree::run::quotas::check_quotas;
 use crate::tree::run::renames::Renamer;
@@ -39,7 +39,7 @@ pub(in crate::tree) struct Job<'a> {
     /// Its top is created if it is missing.
     pub(in crate::tree) target: Side,
     pub(in crate::tree) base: Option<&'a Base>,
-    pub(in crate::tree) earlier_sources: &'a [EarlierSource],
+    pub(in crate::tree) mirror: Option<&'a MirrorPass>,
     pub(in crate::tree) excludes: Excludes,
     pub(in crate::tree) mapper: &'a AttrMapper,
     pub(in crate::tree) progress: &'a dyn Progress,
@@ -95,7 +95,7 @@ impl<'a> Job<'a> {
             source,
             target,
             base: None,
-            earlier_sources: &[],
+            mirror: None,
             excludes: Excludes::default(),
             mapper,
             progress,
@@ -142,6 +142,7 @@ impl<'a> Job<'a> {
                 tally: &tally,
                 is_resuming,
                 has_damage: prelude.has_damage,
+                new_dirs: self.mirror.map(|it| &it.new_dirs),
                 hashing: tokio::sync::Mutex::default(),
                 acl_changes: Mutex::default(),
             };
@@ -298,7 +299,7 @@ impl<'a> Job<'a> {
             target_side: &self.target,
             target,
             base: self.base,
-            earlier_sources: self.earlier_sources,
+            earlier_sources: self.mirror.map_or(&[], |it| &it.earlier_sources),
             walk: options,
             is_incremental,
             looks_up: rules.comparison != Comparison::None && !lists_target,

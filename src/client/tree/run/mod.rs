@@ -17,5 +17,5 @@ mod removals;
 mod renames;
 mod schedule;
 
-pub(crate) use copier::{Base, EarlierSource};
+pub(crate) use copier::{Base, EarlierSource, MirrorPass};
 pub(super) use job::{Job, Source};

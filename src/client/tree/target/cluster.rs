@@ -13,10 +13,11 @@ use crate::tree::walk::Side;
 use crate::upload::write::writer::Writer;
 use dfs_access::CannedAcl;
 use dfs_core::error::{Code, Reason, Result};
-use dfs_core::types::{ETag, FileId, Precondition};
+use dfs_core::types::{DirTag, ETag, FileId, Precondition};
 use dfs_proto::{AttrChanges, ModeChange, Op, OpOutput, PosixOptions, Removal};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Requests of one batch that are sent concurrently, if each entry needs its own.
@@ -36,6 +37,8 @@ pub(in crate::tree) struct ClusterTarget<'a> {
     pub(in crate::tree) is_resuming: bool,
     /// The cluster knows of chunks that are lost or offline.
     pub(in crate::tree) has_damage: bool,
+    /// Receives the tags of the directories that the run has created.
+    pub(in crate::tree) new_dirs: Option<&'a parking_lot::Mutex<HashSet<DirTag>>>,
     /// Held while a file is downloaded to be hashed.
     pub(in crate::tree) hashing: tokio::sync::Mutex<()>,
     pub(in crate::tree) acl_changes: parking_lot::Mutex<Vec<AclChange>>,

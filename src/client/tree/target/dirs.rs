@@ -17,12 +17,15 @@ use crate::tree::target::markers::{delete_marker, put_marker};
 use crate::upload::options::Overwrite;
 use crate::upload::write::target::in_dir;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Attrs, DfsPath, DirOrigin, Precondition, SET_ID_BITS};
-use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op, OpOutput};
+use dfs_core::types::{Attrs, DfsPath, DirOrigin, DirTag, DirVersion, Precondition, SET_ID_BITS};
+use dfs_proto::{AttrChanges, Effect, EntryInfo, ModeChange, Op, OpOutput};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The most new directories whose tags are recorded: about 35 MiB.
+const NEW_DIRS_MAX: usize = 1 << 20;
 
 impl ClusterTarget<'_> {
     pub(super) async fn enter_dirs(&self, dirs: &[Arc<OpenDir>]) -> Result<()> {
@@ -299,7 +302,22 @@ impl ClusterTarget<'_> {
             self.apply_settings(&level, |it| &mut it.last).await?;
             self.send_last_ops(&level).await?;
         }
+        self.record_new_dirs(dirs);
         Ok(())
+    }
+
+    /// Records the tag that each new directory has if the counted changes are its only ones.
+    fn record_new_dirs(&self, dirs: &[Directory]) {
+        let Some(mut tags) = self.new_dirs.map(|it| it.lock()) else {
+            return;
+        };
+        for dir in dirs.iter().filter(|it| it.pair.target_dir().is_none()) {
+            let state = dir.state.lock();
+            if let Some(id) = state.id.filter(|_| tags.len() < NEW_DIRS_MAX) {
+                let version = DirVersion(DirVersion::first(id).0 + state.changes);
+                tags.insert(DirTag { id, version });
+            }
+        }
     }
 
     async fn send_last_ops(&self, dirs: &[&Directory]) -> Result<()> {
@@ -347,8 +365,12 @@ impl ClusterTarget<'_> {
     }
 
     fn record_finish(&self, dir: &Directory, result: Result<OpOutput>) -> Result<()> {
-        let Err(error) = result else {
-            return Ok(());
+        let error = match result {
+            Ok(done) => {
+                dir.state.lock().changes += u64::from(done.effect == Effect::Changed);
+                return Ok(());
+            }
+            Err(error) => error,
         };
         // Without `-a`, merging into another user's directory leaves it as it is.
         let is_merged = !dir.state.lock().is_adopted;

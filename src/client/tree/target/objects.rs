@@ -2,7 +2,7 @@
 
 use crate::transfer::report::{HistoryReport, PutReport, TreeChange};
 use crate::transfer::version_attrs::PublicAcl;
-use crate::tree::directory::Item;
+use crate::tree::directory::{Item, update};
 use crate::tree::entry::TreeEntry;
 use crate::tree::keep::Property;
 use crate::tree::target::cluster::{AclChange, ClusterTarget, SINGLE_REQUESTS_MAX};
@@ -20,6 +20,9 @@ impl ClusterTarget<'_> {
             // A write of the same content keeps the version, and with it the ACL.
             let present = self.present_acl(item).filter(|_| !file.new_version);
             self.queue_acl(item, file.etag, present);
+            update(&item.scope, |dir| {
+                dir.changes += u64::from(file.new_version)
+            });
         }
         self.tally.record(item, result)
     }

@@ -7,7 +7,7 @@ use crate::tree::entry::TreeEntry;
 use crate::tree::keep::Verb;
 use crate::tree::plan::{Comparison, Removals, Rules};
 use crate::tree::remote::RemoteTree;
-use crate::tree::run::{Base, EarlierSource, Job, Source};
+use crate::tree::run::{Base, Job, MirrorPass, Source};
 use crate::tree::walk::Side;
 use crate::upload::options::PutOptions;
 use dfs_core::error::Result;
@@ -46,9 +46,7 @@ pub(crate) struct ApplyJob<'a> {
     /// A live tree. It is created if it is missing.
     pub(crate) target: &'a RemoteTree,
     pub(crate) base: Option<&'a Base>,
-    pub(crate) earlier_sources: &'a [EarlierSource],
-    /// The target is a foreign tree, whose own settings go too.
-    pub(crate) is_foreign: bool,
+    pub(crate) mirror: Option<&'a MirrorPass>,
     pub(crate) mapper: &'a AttrMapper,
     pub(crate) options: &'a ApplyOptions,
     pub(crate) progress: &'a dyn Progress,
@@ -69,7 +67,7 @@ impl<'a> ApplyJob<'a> {
                     Verb::Clone => Removals::AtOnce,
                     _ => Removals::Last,
                 },
-                resets_settings: self.is_foreign,
+                resets_settings: self.mirror.is_some_and(|it| it.is_foreign),
                 dry_run: self.options.dry_run,
                 ..Rules::new(verb, true, self.options.jobs)
             };
@@ -87,7 +85,7 @@ impl<'a> ApplyJob<'a> {
             });
             let job = Job {
                 base: self.base,
-                earlier_sources: self.earlier_sources,
+                mirror: self.mirror,
                 ..Job::new(
                     rules,
                     Source::Tree(source, top.into()),

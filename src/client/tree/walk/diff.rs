@@ -9,8 +9,9 @@ use crate::tree::walk::side::Side;
 use crate::tree::walk::step::{Step, Walk};
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, DirTag};
 use dfs_proto::EntryInfo;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// A name under which the two trees may differ. If both have it, it is a directory in both or in
@@ -78,6 +79,11 @@ impl DiffWalk {
             walk: MergeWalk::from_top(MergeOptions { renames, ..options }, top),
             successors: Vec::new(),
         })
+    }
+
+    /// Leaves out the files of a new directory that has one of these tags, and no subdirectory.
+    pub(crate) fn skip_files_of(&mut self, tags: Arc<HashSet<DirTag>>) {
+        self.walk.set_known_dirs(tags);
     }
 
     /// Returns the next differences, possibly none, and the errors of what cannot be read. `None` at

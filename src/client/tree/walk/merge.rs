@@ -15,10 +15,10 @@ use crate::tree::walk::side::Side;
 use crate::tree::walk::step::{Step, Walk};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::PAGE_ENTRIES_MAX;
-use dfs_core::types::{DfsPath, Name, ReadLevel};
+use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};
 use dfs_proto::snapshot_of;
 use futures::future::{BoxFuture, join, join_all};
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -43,6 +43,8 @@ pub(in crate::tree) struct MergeOptions {
     pub(in crate::tree) skips_unchanged: bool,
     /// Selects the directories to enter.
     pub(in crate::tree) enters: fn(&Pair) -> bool,
+    /// Directories of the source that are not entered if they are new and hold only files.
+    pub(in crate::tree) known_dirs: Arc<HashSet<DirTag>>,
     /// A local name of the target that no cluster can hold is a failure, instead of being ignored.
     pub(in crate::tree) reports_bad_names: bool,
 }
@@ -85,6 +87,7 @@ impl MergeOptions {
             excludes: Excludes::default(),
             skips_unchanged: false,
             enters: |_| true,
+            known_dirs: Arc::default(),
             reports_bad_names: false,
         }
     }
@@ -102,6 +105,11 @@ impl MergeWalk {
         let slots = roots.into_iter().rev().map(|it| walk.slot(it, true, &[]));
         walk.slots = slots.collect();
         walk
+    }
+
+    /// Sets [`MergeOptions::known_dirs`].
+    pub(super) fn set_known_dirs(&mut self, tags: Arc<HashSet<DirTag>>) {
+        self.options.known_dirs = tags;
     }
 
     /// Like [`new`](Self::new) for the tops of the trees, which may be skipped too.
@@ -270,8 +278,18 @@ impl MergeWalk {
             target,
             base: None,
         };
-        let enters = (self.options.enters)(&pair);
+        let enters = (self.options.enters)(&pair) && !self.is_known(&pair);
         Ok(Some(self.slot(pair, enters, &dir.ancestors)))
+    }
+
+    /// A tag says nothing about subdirectories and name ranges.
+    fn is_known(&self, pair: &Pair) -> bool {
+        let dir = pair.source.as_deref().and_then(TreeEntry::dir);
+        dir.is_some_and(|dir| {
+            pair.target.is_none()
+                && dir.links() == Some(2)
+                && self.options.known_dirs.contains(&dir.tag())
+        })
     }
 
     /// Returns whether the entries are equal, and counts them if so.
