@@ -72,7 +72,7 @@ async fn copy(
     progress: &dyn Progress,
 ) -> Result<u64> {
     let (counter, mut received_bytes) = watch::channel(0);
-    let mut reader = Reader::open(version.clone()).await?;
+    let mut reader = Reader::open(version.clone())?;
     reader.pacer = options.pacer();
     reader.received_bytes = Some(counter);
     let window = ReadAhead::fixed(reader.pacer.bytes_in_flight(version.mean_chunk_bytes()));

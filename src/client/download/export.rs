@@ -10,7 +10,7 @@ use crate::transfer::pacer::Pacer;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkRange, DfsPath, FileInfo, FileVersion, ReadLevel, Xattrs};
+use dfs_core::types::{ChunkRange, DfsPath, FileInfo, FileVersion, Kind, ReadLevel, Xattrs};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -87,8 +87,8 @@ impl Exporter {
             let resolved = rpc.resolve_through(Some(batcher), file, ReadLevel::Linearizable);
             let version = OpenVersion::new(&self.client, path, resolved.await?)?;
             version.ensure_has_tags()?;
-            if version.ensure_regular().is_ok() {
-                version.inline_content().await?;
+            if version.file.kind() == Kind::File {
+                version.inline_content()?;
             }
             let pacer = self.pacer.clone();
             Ok(ExportFile { version, pacer })
@@ -130,7 +130,8 @@ impl ExportFile {
                 }
                 PieceSource::Chunk(source) => {
                     let fetcher = Fetcher::of(&self.version, &self.pacer);
-                    fetcher.read(source, &mut |_| {}).await
+                    // Boxed to keep this future small: most files are inline.
+                    Box::pin(fetcher.read(source, &mut |_| {})).await
                 }
             }
         })

@@ -1,11 +1,11 @@
 //! Cuts the extents of a version to the bytes that a read wants.
 
 use crate::download::file_hash::check_file_hash;
-use crate::version::{OpenVersion, PlacedExtent};
+use crate::version::{OpenVersion, PlacedExtent, bad_extents};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::GROUP_BYTES;
-use dfs_core::types::{ChunkHash, ChunkRange, FragmentLayout, NodeId};
+use dfs_core::types::{ChunkHash, ChunkRange, Extent, FragmentLayout, NodeId};
 use dfs_proto::{LocatedExtent, Proof};
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use std::ops::Range;
@@ -153,22 +153,22 @@ impl OpenVersion {
 
     /// Returns the verified content of a regular file without pages, which came with the version.
     /// `None`: the file has pages.
-    pub(crate) async fn inline_content(&self) -> Result<Option<Bytes>> {
+    pub(crate) fn inline_content(&self) -> Result<Option<Bytes>> {
         if self.file.content.pages().is_some() {
             return Ok(None);
         }
-        let mut content = Vec::new();
-        let mut pieces = self.pieces(0..self.file.size);
-        while let Some(Piece { source, .. }) = pieces.try_next().await? {
-            let PieceSource::Inline(data) = source else {
-                return Ok(None);
-            };
-            content.extend_from_slice(&data);
+        let content = match &self.cached_extents(0..self.file.size)[..] {
+            [] => Bytes::new(),
+            [(_, Extent::Inline(data))] => data.clone(),
+            _ => return Ok(None),
+        };
+        if content.len() as u64 != self.file.size {
+            return Err(bad_extents().at(&self.path));
         }
         if let Some(expected) = self.file.hash() {
             check_file_hash(ChunkHash::of(&content), expected).map_err(|e| e.at(&self.path))?;
         }
-        Ok(Some(content.into()))
+        Ok(Some(content))
     }
 
     /// Returns the mean size of the chunk extents.

@@ -115,7 +115,7 @@ impl<'a> Download<'a> {
                 let bytes = self.options.bytes_of(version.file.size);
                 let bytes = bytes.map_err(|e| e.at(&version.path))?;
                 let cut = |content: Bytes| content.slice(bytes.start as usize..bytes.end as usize);
-                let content = version.inline_content().await?.map(cut);
+                let content = version.inline_content()?.map(cut);
                 if let Some(content) = &content {
                     self.pacer.throttle(content.len() as u64).await;
                 }

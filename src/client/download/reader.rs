@@ -38,9 +38,9 @@ impl Reader {
     /// # Errors
     /// `conflict` unless the version is a regular file; `corrupt` if it is inline and does not
     /// match its hash.
-    pub(crate) async fn open(version: Arc<OpenVersion>) -> Result<Reader> {
+    pub(crate) fn open(version: Arc<OpenVersion>) -> Result<Reader> {
         version.ensure_regular()?;
-        version.inline_content().await?;
+        version.inline_content()?;
         Ok(Reader {
             version,
             pacer: Pacer::new(WINDOW_BYTES_DEFAULT, None),

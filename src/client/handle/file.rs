@@ -91,7 +91,7 @@ impl<'a> Files<'a> {
             let wanted = (path.clone(), options.version);
             let resolved = self.rpc.resolve_shared(wanted, options.level).await?;
             let version = OpenVersion::new(self.client, path, resolved).map_err(|e| e.at(path))?;
-            let reader = options.open_reader(version).await?;
+            let reader = options.open_reader(version)?;
             let mut handle = self.create(path, options);
             handle.start_at(reader.version.file.clone(), Some(reader));
             Ok(handle)

@@ -40,8 +40,8 @@ pub struct HandleOptions {
 
 impl HandleOptions {
     /// Returns a reader with the cache of these options. Fails like [`Reader::open`].
-    pub(super) async fn open_reader(&self, version: OpenVersion) -> Result<Arc<Reader>> {
-        let reader = Reader::open(Arc::new(version)).await?;
+    pub(super) fn open_reader(&self, version: OpenVersion) -> Result<Arc<Reader>> {
+        let reader = Reader::open(Arc::new(version))?;
         Ok(Arc::new(
             reader.with_cache(&self.cache, self.read_ahead_bytes),
         ))

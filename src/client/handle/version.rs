@@ -124,11 +124,9 @@ impl Version {
             found if found != self.etag && !self.is_rewritten_as(&resolved.file) => {
                 Err(Reason::VersionExpired.at(&path))
             }
-            _ => {
-                self.options
-                    .open_reader(OpenVersion::new(client, &path, resolved)?)
-                    .await
-            }
+            _ => self
+                .options
+                .open_reader(OpenVersion::new(client, &path, resolved)?),
         }
     }
 }

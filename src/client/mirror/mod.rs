@@ -4,6 +4,7 @@
 //! - `report`: its options and its result
 //! - `history`: what those snapshots tell about earlier runs
 //! - `check`: finds changes of the target that the mirror has not made
+//! - `finish`: verifies the target's new snapshot, and removes the obsolete ones
 
 mod check;
 mod finish;

@@ -140,7 +140,7 @@ impl Object {
         version.expect_to_read(range.end - range.start);
         let path = version.path.clone();
         let window = ReadAhead::new(FIRST_WINDOW_BYTES, READ_AHEAD_BYTES_DEFAULT);
-        let pieces = Reader::open(version)
+        let pieces = std::future::ready(Reader::open(version))
             .map_ok(move |reader| Arc::new(reader).stream(range, window))
             .try_flatten_stream();
         let pieces = cooperative(self.version.client.clone(), pieces.boxed());

@@ -248,7 +248,8 @@ pub(crate) fn place_extents(
     extents.ok_or_else(bad_extents)
 }
 
-fn bad_extents() -> Error {
+/// Returns the error for extents that do not cover their file.
+pub(crate) fn bad_extents() -> Error {
     Error::new(Code::Corrupt, "the file's extents do not match its size")
         .hint("run `dfs fsck` on it")
 }

@@ -276,7 +276,7 @@ async fn a_chunk_that_is_resolved_as_inline_is_read_copied_and_replaced() {
         .files()
         .open_known(at, resolved.file.clone(), &disk.options);
     let version = OpenVersion::new(&client, at, resolved).unwrap();
-    let reader = disk.options.open_reader(version).await.unwrap();
+    let reader = disk.options.open_reader(version).unwrap();
     disk.file.version.as_ref().unwrap().offer(reader);
     disk.check().await;
 

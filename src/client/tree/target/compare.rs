@@ -62,7 +62,7 @@ async fn has_content(
     if version.file.etag() != file.etag() {
         return Ok(false);
     }
-    let reader = Arc::new(Reader::open(Arc::new(version)).await?);
+    let reader = Arc::new(Reader::open(Arc::new(version))?);
     for part in &wanted.parts {
         if !has_part(&reader, part).await? {
             return Ok(false);

@@ -17,10 +17,12 @@ use crate::upload::source::UploadSource;
 use crate::upload::write::commit::{EXTENT_COST_BYTES, PendingWrite};
 use crate::upload::write::target::{Placement, WriteTarget};
 use crate::version::OpenVersion;
+use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::BATCH_BYTES_MAX;
 use dfs_core::types::{Kind, Precondition};
 use dfs_proto::{ModeChange, snapshot_of};
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +34,8 @@ const PREPARATION_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// An entry, where it goes, and the state that it must find there.
 type Planned<'a> = (&'a Item, WriteTarget, Precondition);
+/// Stores the content of an entry, and returns it with its write.
+type Preparation<'a> = BoxFuture<'a, (&'a Item, Result<PendingWrite>)>;
 
 impl ClusterTarget<'_> {
     /// Puts each large upload in a batch of its own.
@@ -278,11 +282,32 @@ impl ClusterTarget<'_> {
         if self.has_damage && matches!(self.source, ContentSource::SameCluster(_)) {
             tree.reject_damaged(&mut versions).await?;
         }
-        let mut copies = Vec::with_capacity(planned.len());
-        for ((item, target, precondition), version) in planned.into_iter().zip(versions) {
-            let prepare = async move { self.prepare(item, target, precondition, version?).await };
-            copies.push(prepare.map(move |write| (item, write)).boxed());
+        let mut embedded = Vec::with_capacity(planned.len());
+        let mut copies = Vec::new();
+        for ((item, mut target, precondition), version) in planned.into_iter().zip(versions) {
+            let content = version.and_then(|source| {
+                self.copy_attrs(item, &source, &mut target)?;
+                Ok((self.content_to_embed(&source)?, source))
+            });
+            match content {
+                Ok((Some(bytes), _)) => {
+                    embedded.push((item, PendingWrite::embedded(target, precondition, bytes)));
+                }
+                Ok((None, source)) => {
+                    let prepare = self.prepare(item, target, precondition, source);
+                    copies.push(prepare.map(move |write| (item, write)).boxed());
+                }
+                Err(error) => self.tally.fail_item(item, error)?,
+            }
         }
+        if !embedded.is_empty() {
+            self.send_embedded(embedded).await?;
+        }
+        self.commit_as_prepared(copies).await
+    }
+
+    /// Runs the preparations of writes, and commits them in batches.
+    async fn commit_as_prepared(&self, copies: Vec<Preparation<'_>>) -> Result<()> {
         let mut prepared = stream::iter(copies).buffer_unordered(CONCURRENT_READS_MAX);
         let mut writes = Vec::new();
         let mut bytes = 0;
@@ -316,13 +341,13 @@ impl ClusterTarget<'_> {
         }
     }
 
-    async fn prepare(
+    /// Gives the write of a copy the attributes of its source.
+    fn copy_attrs(
         &self,
         item: &Item,
-        mut target: WriteTarget,
-        precondition: Precondition,
-        source: OpenVersion,
-    ) -> Result<PendingWrite> {
+        source: &OpenVersion,
+        target: &mut WriteTarget,
+    ) -> Result<()> {
         if snapshot_of(&source.file.attrs) != snapshot_of(&item.pair.source().attrs) {
             // The snapshot was removed, and another has its name now.
             return Err(Reason::NoSuchSnapshot.at(&source.path));
@@ -334,9 +359,31 @@ impl ClusterTarget<'_> {
             self.mapper.wanted_for_file(file, source.xattrs.clone()),
         );
         target.from = Some(source.path.clone());
+        Ok(())
+    }
+
+    /// Returns the content of another cluster's file if that came with the version and fits in a write.
+    fn content_to_embed(&self, source: &OpenVersion) -> Result<Option<Bytes>> {
+        let may_embed = matches!(self.source, ContentSource::OtherCluster(_))
+            && source.file.kind() == Kind::File
+            && source.file.size <= self.writer.client.embedded_bytes_max();
+        if may_embed {
+            source.inline_content()
+        } else {
+            Ok(None)
+        }
+    }
+
+    async fn prepare(
+        &self,
+        item: &Item,
+        target: WriteTarget,
+        precondition: Precondition,
+        source: OpenVersion,
+    ) -> Result<PendingWrite> {
         let path = target.path.clone();
         let write = match &self.source {
-            ContentSource::OtherCluster(transfer) if file.kind() == Kind::File => {
+            ContentSource::OtherCluster(transfer) if source.file.kind() == Kind::File => {
                 let write = transfer.prepare(&item.pair.path, source, target, precondition);
                 write.boxed().await
             }

@@ -90,7 +90,7 @@ impl<'a> ContentTransfer<'a> {
                 .await;
         }
         if size <= writer.client.embedded_bytes_max() && source.file.hole_bytes() == 0 {
-            let reader = Arc::new(Reader::open(Arc::new(source)).await?);
+            let reader = Arc::new(Reader::open(Arc::new(source))?);
             let mut bytes = UploadSource::Memory(reader.read(0..size).await?.concat().into());
             let write = writer.prepare_put(&target, precondition, &mut bytes, LastChunk::Staged);
             return write.await;

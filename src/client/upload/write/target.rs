@@ -1,13 +1,14 @@
 //! The target of a write: its path, its condition and its attributes.
 
 use crate::client::Files;
-use crate::rpc::change::digest_of;
 use crate::upload::attrs::CopiedAttrs;
 use crate::upload::options::Overwrite;
+use dfs_core::codec;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{ChunkHash, DfsPath, FileId, Precondition, ReadLevel, UploadId};
 use dfs_proto::{Body, Data, Edit, EntryInfo, Op, PosixOptions};
 use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// What a write does with the content that its target has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -74,7 +75,8 @@ impl WriteTarget {
     /// Returns the digest of writing `content` here. It leaves out what differs between two runs of
     /// one command: the version that `Overwrite::Current` finds, and the source's attributes.
     pub(crate) fn digest(&self, content: &impl Serialize) -> u64 {
-        digest_of(&(&self.path, self.placement, content, self.requested_mode))
+        let write = (&self.path, self.placement, content, self.requested_mode);
+        codec::with_encoded(&write, xxh3_64)
     }
 
     /// Returns the operation that starts an upload. It checks the precondition only to fail early.
