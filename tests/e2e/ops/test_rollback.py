@@ -476,6 +476,20 @@ def test_a_mirror_that_is_killed_after_a_rename_is_finished_by_the_next(changes,
 
 
 @pytest.mark.slow
+def test_a_first_mirror_notices_a_change_of_a_file_that_it_has_written(sites, top):
+    here, there = sites
+    put_files(here, top, ["d/f", "d/g"])
+    here.dfs("put", "-", f"{top}/large", input=os.urandom(4 * MIB))
+    identity = there.nodes[0].data / "admin.dfs"
+    with started(here, "mirror", "--bwlimit", "256KiB", "--to", identity, top, top) as first:
+        until(lambda: there.dfs("stat", f"{top}/d/g", status=None).returncode == 0, "it has written them")
+        run(there, top, "chmod 666 @/d/f")
+        assert first.poll() is None
+        assert first.wait() == 4
+    assert there.json("snapshot", "ls", top)["snapshots"] == []
+
+
+@pytest.mark.slow
 def test_a_mirror_goes_on_after_it_has_left_markers_in_a_child_shard(sites, top):
     here, there = sites
     put_files(here, top, ["logs/monday/f"])
