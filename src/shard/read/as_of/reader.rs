@@ -1,6 +1,6 @@
 //! Pure: one state of a shard, read as of snapshots on behalf of one user.
 
-use crate::read::as_of::progress::ReadProgress;
+use crate::read::as_of::progress::{PendingRead, ReadProgress};
 use crate::read::decisions::{PathAccess, Steps};
 use crate::read::metered::Metered;
 use crate::read::paths::dir_info;
@@ -83,6 +83,8 @@ pub(super) struct SnapshotReader<'a> {
     pub view: Metered<'a>,
     pub user: &'a Principal,
     pub header: Header,
+    /// A read as it was before it looked up its last name. Those of its siblings can start there.
+    pub before_last_name: Option<PendingRead>,
     dirs: BTreeMap<(u64, Inode), Option<Rc<SnapshotDir>>>,
     subdirs: BTreeMap<(u64, Inode, Name), Entry>,
     successors: BTreeMap<(Inode, Name, Inode, usize), Option<Bucket>>,
@@ -95,6 +97,7 @@ impl<'a> SnapshotReader<'a> {
             header: header(view)?,
             view: Metered::new(view),
             user,
+            before_last_name: None,
             dirs: BTreeMap::new(),
             subdirs: BTreeMap::new(),
             successors: BTreeMap::new(),

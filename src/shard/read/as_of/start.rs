@@ -61,6 +61,16 @@ impl SnapshotReader<'_> {
         query: &SnapshotQuery,
         last: &mut LastSnapshot,
     ) -> Result<ReadProgress> {
+        if let (Some((_, row, _)), Some(sibling)) = (&*last, &self.before_last_name)
+            && dir_of(&sibling.path) == dir_of(path)
+            && *query != SnapshotQuery::Policies
+        {
+            let mut read = sibling.clone();
+            read.path = path.clone();
+            read.query = query.clone();
+            return self.advance(row, read);
+        }
+        self.before_last_name = None;
         let parts = path.split_snapshot();
         let SnapshotPath { dir, name, .. } = parts.ok_or_else(|| Reason::WrongShard.at(path))?;
         let Some(name) = name else {
@@ -230,6 +240,11 @@ impl SnapshotReader<'_> {
         }
         Ok(roots)
     }
+}
+
+/// Returns a path without its last name.
+fn dir_of(path: &DfsPath) -> Option<&str> {
+    Some(path.as_str().rsplit_once('/')?.0)
 }
 
 /// Describes `DIR/.snap` as a directory that contains the roots of the snapshots.

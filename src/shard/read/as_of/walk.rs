@@ -103,6 +103,9 @@ impl SnapshotReader<'_> {
             let Some(name) = names.next() else {
                 return self.read_dir(row, read, &dir);
             };
+            if self.before_last_name.is_none() && read.answer.is_none() && names.peek().is_none() {
+                self.before_last_name = Some(read.clone());
+            }
             if !read.has_entered() {
                 dir.enter(&mut read.ancestors);
             }
