@@ -114,7 +114,13 @@ impl Copier<'_> {
                 queues.work.push_back(Work::Remove(removals));
             }
         }
-        let may_plan = queues.work.len() < if is_local { 1 } else { jobs } + 1
+        // Planning for a distant target takes round trips, during which all jobs may end.
+        let waiting_max = if self.target_side.is_distant() {
+            jobs
+        } else {
+            1
+        };
+        let may_plan = queues.work.len() <= waiting_max
             && queues.unfinished.len() < batch
             && (!self.rules.dry_run || queues.busy + queues.work.len() == 0);
         if queues.planner.is_some()

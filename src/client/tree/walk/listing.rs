@@ -17,7 +17,7 @@ use std::ffi::{OsStr, OsString};
 use std::sync::Arc;
 
 /// A guess of the entries of a local directory that has not been read.
-const LOCAL_ENTRIES_GUESS: usize = 128;
+const LOCAL_ENTRIES_GUESS: usize = 64;
 
 /// What a listing shows under a name.
 pub(super) enum Listed {

@@ -14,7 +14,7 @@ use crate::tree::walk::renames::RenameMap;
 use crate::tree::walk::side::Side;
 use crate::tree::walk::step::{Step, Walk};
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::PAGE_ENTRIES_MAX;
+use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};
 use dfs_proto::snapshot_of;
 use futures::future::{BoxFuture, join, join_all};
@@ -23,8 +23,10 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// Entries that the walk holds for reading ahead, at about 700 bytes each. Beyond that, it holds one
-/// page of each side for each level of the tree.
-const READ_AHEAD_ENTRIES_MAX: usize = 4 * PAGE_ENTRIES_MAX;
+/// page of each side for each level of the tree. More would not be read while the last steps are used.
+const READ_AHEAD_ENTRIES_MAX: usize = 4 * BATCH_ITEMS_MAX;
+/// The same if a side is distant.
+const DISTANT_READ_AHEAD_ENTRIES_MAX: usize = 4 * PAGE_ENTRIES_MAX;
 /// Directories that are listed concurrently.
 const LISTINGS_MAX: usize = 64;
 /// Those of them that may be local, because each takes a thread.
@@ -170,6 +172,12 @@ impl MergeWalk {
 
     /// Returns the index of the farthest listing to read now. The nearest one is always read.
     fn read_ahead_start(&self) -> usize {
+        let MergeOptions { source, target, .. } = &self.options;
+        let held_max = if source.is_distant() || target.as_ref().is_some_and(Side::is_distant) {
+            DISTANT_READ_AHEAD_ENTRIES_MAX
+        } else {
+            READ_AHEAD_ENTRIES_MAX
+        };
         let mut held = 0;
         let mut start = self.slots.len() - 1;
         let mut listings = 0;
@@ -180,7 +188,7 @@ impl MergeWalk {
                 held += dir.target.entries.len() + dir.target.page_entries;
                 listings += 1;
             }
-            if held > READ_AHEAD_ENTRIES_MAX || listings > LISTINGS_MAX {
+            if held > held_max || listings > LISTINGS_MAX {
                 break;
             }
             if matches!(slot, Slot::Listing(_)) {

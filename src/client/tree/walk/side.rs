@@ -71,6 +71,12 @@ impl Side {
         }
     }
 
+    /// Returns whether its round trips are long enough to hide them at the cost of memory.
+    pub(in crate::tree) fn is_distant(&self) -> bool {
+        let pool = self.tree().map(|tree| tree.client.rpc.pool());
+        pool.is_some_and(|pool| pool.has_slow_round_trips())
+    }
+
     pub(in crate::tree) fn tree(&self) -> Option<&RemoteTree> {
         match &self.root {
             SideRoot::Local(..) => None,
