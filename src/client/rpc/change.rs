@@ -13,6 +13,9 @@ use serde::Serialize;
 use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3Default;
 
+/// The bytes of a request that are hashed together.
+const DIGEST_BUFFER_BYTES: usize = 1_024;
+
 /// How much longer than the client's timeout a request that may have been executed is repeated. Its
 /// session may be half the horizon old already, and the shard must still have its reply.
 pub(crate) const OUTCOME_WAIT: Duration = Duration::from_millis(SESSION_HORIZON_MS / 3);
@@ -131,7 +134,17 @@ impl ChangeRequest {
 /// Returns the hash by which a shard tells a retry from another request under the same id.
 pub(crate) fn digest_of<T: Serialize + ?Sized>(request: &T) -> u64 {
     let mut hasher = Xxh3Default::new();
-    codec::stream(request, &mut |piece| hasher.update(piece));
+    // Most pieces are single bytes, and each update has a fixed cost.
+    let mut small = Vec::new();
+    codec::stream(request, &mut |piece| {
+        if small.len() + piece.len() <= DIGEST_BUFFER_BYTES {
+            return small.extend_from_slice(piece);
+        }
+        hasher.update(&small);
+        hasher.update(piece);
+        small.clear();
+    });
+    hasher.update(&small);
     hasher.digest()
 }
 
