@@ -62,7 +62,8 @@ struct Placement {
     attributes: Attributes,
     force: bool,
     keeps_copy: bool,
-    /// That copy may have further names: the file has some too, or the download ignores hard links.
+    /// That copy may have further names: the file has some too, or the download neither keeps
+    /// hard links nor overwrites.
     may_have_links: bool,
     /// The tag of a temporary name.
     random: u64,
@@ -133,7 +134,11 @@ impl<'a> Download<'a> {
             attributes: self.attributes(&version.file.attrs, version.xattrs.clone()),
             force: self.options.force,
             keeps_copy: self.keeps_copies,
-            may_have_links: !self.options.archive || version.file.links() > 1,
+            may_have_links: if self.options.archive {
+                version.file.links() > 1
+            } else {
+                !self.options.force
+            },
             random: self.client.env().rng.u64(),
         };
         let plan = match body {
