@@ -109,6 +109,16 @@ impl ClusterTarget<'_> {
         }
         let origin = self.origin_for(dir).filter(|_| is_own);
         let old_origin = old.and_then(origin_of);
+        let mut changes = state.attrs.lacking.clone();
+        changes.mtime = None;
+        // A new time would make it plain, and a Deny may forbid deleting its marker afterwards.
+        if [origin, old_origin] == [Some(DirOrigin::Implicit); 2]
+            && self.rules.removals == Removals::Never
+            && changes == AttrChanges::default()
+            && rights == 0
+        {
+            return Ok(None);
+        }
         let is_marker = old_origin == Some(DirOrigin::Marker);
         let changes_marker = origin.is_some_and(|it| (it == DirOrigin::Marker) != is_marker);
         let mut before_last = None;
@@ -123,10 +133,6 @@ impl ClusterTarget<'_> {
             _ => {}
         }
         let first = if let Some(old) = old {
-            let mut changes = AttrChanges {
-                mtime: None,
-                ..state.attrs.lacking.clone()
-            };
             if is_clone {
                 changes.mode = wanted.mode;
                 changes.uid = wanted.uid.filter(|uid| *uid != old.attrs.uid);
