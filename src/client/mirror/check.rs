@@ -8,7 +8,7 @@ use crate::tree::compare::{attrs_of, is_dir, is_implicit, may_be_copy, own_polic
 use crate::tree::remote::RemoteTree;
 use crate::tree::run::{Base, EarlierSource};
 use crate::tree::walk::{DiffWalk, EntryDiff, RenameMap, find_renames};
-use dfs_access::PolicyFields;
+use dfs_access::{Acls, PolicyFields};
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, DirTag, Policy, SET_ID_BITS, Xattrs};
 use dfs_proto::{AttrChanges, EntryInfo};
@@ -100,7 +100,7 @@ impl<'a> TargetCheck<'a> {
         renames: &RenameMap,
     ) -> Result<Option<DfsPath>> {
         let mut entries = entries.into_iter().collect::<Result<Vec<_>>>()?;
-        entries.retain(needs_check);
+        entries.retain(|it| needs_check(it) && !(self.is_unfinished && is_as_in_base(it)));
         for source in self.sources {
             entries = self
                 .without_copies_of(source, &RenameMap::default(), entries)
@@ -289,6 +289,27 @@ pub(super) async fn has_stale_setting(
         }
     }
     Ok(false)
+}
+
+/// Returns whether an entry has at most been renamed, or has other entries. Runs that have failed may
+/// have left it as no source has it under its present name.
+fn is_as_in_base(entry: &EntryDiff) -> bool {
+    let state = |info: &EntryInfo| {
+        let attrs = attrs_of(info);
+        let mtime = (!is_dir(info)).then_some(attrs.mtime);
+        let access = (attrs.uid, attrs.gid, attrs.mode, Acls::of(attrs));
+        (
+            attrs.id,
+            access,
+            mtime,
+            attrs.xattrs,
+            own_policy(Some(info)),
+        )
+    };
+    let both = entry.old_info().zip(entry.new_info());
+    both.is_some_and(|(old, new)| {
+        (is_dir(new) || entry.is_same_version()) && state(old) == state(new)
+    })
 }
 
 /// Returns false for the top of a new target, and for a directory that the walk only passes through.
