@@ -117,6 +117,7 @@ def run_drill(new_cluster, nodes, work, s3_env):
 
     def follow(step, cluster):
         script = f'dfs() {{ "{cluster.binary}" "$@"; }}\n{textwrap.dedent(step)}'
+        script = script.replace("/var/lib/dfs", str(cluster.nodes[0].data))
         return run("bash", "-ec", script, cwd=work, env=s3_env | cluster.env).stdout
 
     old = new_cluster(nodes)

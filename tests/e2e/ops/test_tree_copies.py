@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -396,5 +397,8 @@ def test_a_lost_chunk_of_the_source_fails_its_file_alone(verb, sites, tmp_path):
     lose(sites[0], files.pop("d/large"))
     if verb == "rollback":
         tree.run("mv @/d @/renamed")
-    assert "/large" in copier.run(status=10)
+    said = copier.run(status=10)
+    assert "/large" in said
+    if verb == "clone":
+        copier.target.path = re.search(r"the copy in (\S+) is incomplete", said)[1]
     assert_has(copier.target, files)
