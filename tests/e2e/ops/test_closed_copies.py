@@ -14,7 +14,7 @@ from e2e.harness import Cluster
 
 pytestmark = pytest.mark.slow
 
-NOBODY = 65534
+OTHER_ID = 65534
 # The modes of a source, and those of a copy that lacks its group.
 MODES = {"private": ("0640", "0600"), "shared": ("0664", "0644"), "shut-out": ("0604", "0600")}
 
@@ -91,7 +91,7 @@ def test_a_move_that_copies_gives_no_rights_to_another_group(sites, top):
 @pytest.mark.parametrize("verb", ["put -r -a", "sync -a"])
 def test_an_upload_gives_only_the_rights_of_the_users_own_group(verb, sites, top, tmp_path):
     here, _ = sites
-    for name, group in [("own", os.getegid()), ("foreign", NOBODY)]:
+    for name, group in [("own", os.getegid()), ("foreign", OTHER_ID)]:
         (tmp_path / name).write_text("text")
         (tmp_path / name).chmod(0o640)
         os.chown(tmp_path / name, -1, group)
@@ -110,11 +110,11 @@ def test_a_download_gives_only_the_rights_of_the_users_own_group(verb, sites, to
         binary = shutil.copy(here.binary, home)
         identity = shutil.copy(here.login("ann")[1], home)
         for path in [home, identity]:
-            os.chown(path, NOBODY, NOBODY)
+            os.chown(path, OTHER_ID, OTHER_ID)
 
         def dfs(command):
             args = [binary, "--json", "--identity", identity, *command.replace("@", top).split()]
-            user = {"user": NOBODY, "group": NOBODY, "extra_groups": [], "env": {"HOME": home}}
+            user = {"user": OTHER_ID, "group": OTHER_ID, "extra_groups": [], "env": {"HOME": home}}
             return subprocess.run(args, cwd=home, stdout=subprocess.PIPE, check=True, **user).stdout
 
         if verb == "restore":
