@@ -512,6 +512,10 @@ fn an_interrupted_get_restores_the_mode_of_a_read_only_directory() {
     let tree = node.path("tree");
     let bits = || std::fs::metadata(&tree).unwrap().permissions().mode() & 0o777;
     assert_eq!(bits(), 0o500);
+    // The directory becomes writable only for files that differ.
+    for file in std::fs::read_dir(&tree).unwrap() {
+        std::fs::write(file.unwrap().path(), b"changed").unwrap();
+    }
     let mut get = node
         .command(&["--json", "get", "-r", "-f", "/tree", "."])
         .stdout(Stdio::piped())
