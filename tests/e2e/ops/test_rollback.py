@@ -93,7 +93,7 @@ def shuffle(cluster, top, rng, steps):
         cluster.dfs(*command, input=f"step {step}".encode(), status=None)
 
 
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(it, marks=pytest.mark.slow) for it in range(3, 23))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(it, marks=pytest.mark.slow) for it in range(2, 23))])
 def test_any_renames_are_rolled_back_and_mirrored(seed, sites, top):
     here, there = sites
     rng = random.Random(seed)
