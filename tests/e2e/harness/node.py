@@ -1,5 +1,7 @@
 """One `dfs serve` process. It keeps its directory and its addresses across restarts."""
 
+import contextlib
+import secrets
 import select
 import signal
 import socket
@@ -12,6 +14,15 @@ from .processes import memory_mib
 TIMEOUT_SECONDS = 60
 # A node may have to replay its log, or join a cluster that is under load.
 START_SECONDS = 120
+
+
+def unused_port():
+    """Returns a UDP port below the ephemeral range, so that no client takes it while its node is stopped."""
+    while True:
+        port = 10_000 + secrets.randbelow(22_000)
+        with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+            probe.bind(("", port))
+            return port
 
 
 class Node:
@@ -29,7 +40,7 @@ class Node:
         self.log_file = cluster.dir / f"node{index}.log"
         self.process = None
         self.id = None
-        self.listen = f"{host}:{port}"
+        self.listen = f"{host}:{port or unused_port()}"
         self.s3_address = self.http_address = f"{host}:0"
 
     @property
