@@ -141,8 +141,14 @@ fn the_last_of_three_nodes_becomes_a_cluster_again() {
     // Where no survivor can stop them, the client does not use them.
     [0, 3, 4].into_iter().for_each(|node| cluster.kill(node));
     cluster.run_all(&[1, 2]);
-    let outdated = cluster.dfs(&["--timeout", "2s", "ls", "/"]).fails(6);
-    assert!(outdated.contains("before the cluster was"), "{outdated}");
+    until(
+        HEALTHY_WITHIN,
+        "the client reaches and rejects them",
+        || {
+            let error = cluster.dfs(&["--timeout", "2s", "ls", "/"]).fails(6);
+            error.contains("before the cluster was")
+        },
+    );
 }
 
 #[test]
