@@ -18,5 +18,5 @@ mod state;
 mod ticket;
 
 pub(crate) use extents::PlacedExtent;
-pub(crate) use open::{OpenVersion, place_extents, bad_extents};
+pub(crate) use open::{OpenVersion, bad_extents, place_extents};
 pub(crate) use state::UnreadableChunks;
