@@ -62,7 +62,13 @@ impl MirrorRun<'_> {
             difference.get_or_insert_with(DfsPath::root);
         }
         if difference.is_some() {
-            remove_snapshots(&self.target, vec![copy], &mut self.history.target).await?;
+            let snapshots = self.target.client.snapshots();
+            let removed =
+                snapshots.remove_listed(&self.target.root, &copy, true, &OpIds::Automatic);
+            match removed.await {
+                Err(error) if !error.is(Reason::NoSuchSnapshot) => return Err(error),
+                _ => self.history.target.retain(|it| *it != copy),
+            }
         } else if is_complete {
             let snapshots = self.source.client.snapshots();
             let as_of = Some(original.attrs.created);
@@ -113,7 +119,7 @@ impl MirrorRun<'_> {
     }
 }
 
-/// Like [`remove_snapshots`], but leaves those that are held to a later run.
+/// Removes snapshots, also from the list of the `known` ones. Those that are held stay for a later run.
 async fn retire_snapshots(
     tree: &RemoteTree,
     snapshots: Vec<SnapshotInfo>,
@@ -125,26 +131,6 @@ async fn retire_snapshots(
             .retire(&tree.root, &snapshot)
             .await?;
         known.retain(|it| *it != snapshot);
-    }
-    Ok(())
-}
-
-/// Removes snapshots of a tree, also from the list of the `known` ones.
-async fn remove_snapshots(
-    tree: &RemoteTree,
-    snapshots: Vec<SnapshotInfo>,
-    known: &mut Vec<SnapshotInfo>,
-) -> Result<()> {
-    for snapshot in snapshots {
-        match tree
-            .client
-            .snapshots()
-            .remove_listed(&tree.root, &snapshot, true, &OpIds::Automatic)
-            .await
-        {
-            Err(error) if !error.is(Reason::NoSuchSnapshot) => return Err(error),
-            _ => known.retain(|it| *it != snapshot),
-        }
     }
     Ok(())
 }
