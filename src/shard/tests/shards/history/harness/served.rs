@@ -5,7 +5,7 @@ use crate::read::as_of::{self, ReadProgress, SnapshotAnswer, SnapshotQuery};
 use crate::schema::keys;
 use crate::schema::snapshot_home::DirSnapshot;
 use crate::state::snapshots::home;
-use crate::testing::{MemKeyspace, admin, path};
+use crate::testing::{MemKeyspace, admin, ann, path};
 use crate::tests::shards::shard_set::{FIRST, ShardSet};
 use crate::{ShardView, WriteBatch, read};
 use dfs_core::codec;
@@ -57,6 +57,7 @@ impl Snapshotted {
             }
             listed.sort();
             assert_eq!(listed, Vec::from_iter(tree.entries.keys().cloned()));
+            verify_batches(&home, &format!("{top}/.snap/s"), tree);
             for (at, entry) in &tree.entries {
                 let Some(file) = entry.file() else { continue };
                 let query = SnapshotQuery::Resolve {
@@ -110,6 +111,25 @@ impl ShardSet {
                 progress = codec::decode(&codec::encode(&resumed.reads.remove(0))).unwrap();
                 shards.extend(resumed.splits);
             }
+        }
+    }
+}
+
+/// Asserts that reads get the same answers in a batch, where siblings share a walk, as alone.
+fn verify_batches(home: &MemKeyspace, top: &str, tree: &TreeRecords) {
+    let home = ShardView::new(home as &dyn KeyspaceRead).unwrap();
+    let open = SnapshotQuery::Resolve {
+        version: None,
+        as_owner: false,
+    };
+    let queries = [SnapshotQuery::Stat, open, SnapshotQuery::Policies];
+    let paths = tree.entries.keys().map(|at| path(&format!("{top}{at}")));
+    let reads = paths.flat_map(|at| queries.clone().map(|query| (at.clone(), query)));
+    let reads = Vec::from_iter(reads);
+    for user in [admin(), ann()] {
+        let start = |reads: &[_]| as_of::start_reads(&home, &user, reads).unwrap();
+        for (read, batched) in reads.chunks(1).zip(start(&reads)) {
+            assert_eq!(start(read), [batched], "{read:?}");
         }
     }
 }
