@@ -14,7 +14,7 @@ pub struct DocumentsInfo {
     pub withheld: BTreeMap<DocumentKind, bool>,
     /// The directory as `BUCKET` or `BUCKET/KEY`, for each bucket with a Deny that may apply in it.
     pub denied_as: Vec<String>,
-    /// In a snapshot: the directory's policy has a Deny by now that it lacked then.
+    /// In a snapshot: the directory, or the bucket that has taken its name, has a Deny that it lacked then.
     pub has_later_deny: bool,
 }
 
@@ -31,7 +31,7 @@ impl Extension for FurtherSettings {
     const TAG: u16 = 95;
 }
 
-/// A field of a directory in a snapshot that has changed since and has a bucket policy, so that it
+/// A field of a directory in a snapshot that was changed or replaced since and has a bucket policy, so it
 /// [may have a later Deny](DocumentsInfo::has_later_deny). It is never stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HasPolicyNow;

@@ -136,14 +136,18 @@ def set_policy(cluster, bucket, effect, principal):
 
 
 @pytest.mark.parametrize("verb", ["cp", "clone", "restore"])
-@pytest.mark.parametrize("is_nested", [True, False])
-def test_the_copy_of_a_snapshot_stays_closed_if_a_deny_was_added_later(verb, is_nested, sites, top, tmp_path):
+@pytest.mark.parametrize("case", ["own snapshot", "nested", "recreated", "recreated, top of the copy"])
+def test_the_copy_of_a_snapshot_stays_closed_if_a_deny_was_added_later(verb, case, sites, top, tmp_path):
     here, _ = sites
+    is_nested = case != "own snapshot"
     bob = here.login("bob")
     bucket = here.bucket()
     source, file = ("/s3", f"{bucket}/f") if is_nested else (f"/s3/{bucket}", "f")
     name = top[1:]
     run(here, f"/s3/{bucket}", f"put - @/f; chmod -R 755 @; snapshot create {source} {name}")
+    if case.startswith("recreated"):
+        here.dfs("rm", "-r", f"/s3/{bucket}")
+        here.s3().create_bucket(Bucket=bucket)
     set_policy(here, bucket, "Deny", {"AWS": "bob"})
     here.dfs(*bob, "cat", f"{source}/.snap/{name}/{file}", status=5)
     if verb == "restore":
@@ -153,6 +157,10 @@ def test_the_copy_of_a_snapshot_stays_closed_if_a_deny_was_added_later(verb, is_
         "clone": f"snapshot clone {source} {name} @/copy",
         "restore": f"backup restore -a {tmp_path}/repo latest dfs:@/copy",
     }[verb]
+    if case.endswith("top of the copy"):
+        command = command.replace(f"/.snap/{name}", f"/.snap/{name}/{bucket}")
+        command = command.replace("restore -a", f"restore -a --path /{bucket}")
+        file = file if verb == "clone" else "f"
     said = run(here, top, command, status=None)
     [copy] = [it for it in here.dfs("find", top).stdout.decode().split() if it.endswith(f"/{file}")]
     here.dfs(*bob, "cat", copy, status=5)
@@ -187,6 +195,17 @@ def test_a_mirror_clears_what_one_partial_run_has_set_and_later_ones_have_left(n
     assert there.raw("GET", f"/{bucket}/f", signed=False).status == 403
     assert [it["max_entries"] for it in there.json("quota", "get", f"{top}/d")["quotas"]] == [77]
     assert len(here.json("snapshot", "ls", "/s3")["snapshots"]) == 1
+
+
+def test_a_mirror_clears_a_setting_although_no_run_was_complete(new_cluster):
+    here, there = new_cluster(1), new_cluster(1)
+    mirror = f"mirror --to {there.nodes[0].data / 'admin.dfs'} @ @"
+    run(here, "/top", "user create late; mkdir -p @/d; quota set @/d --entries 5; put - @/g; chown late @/g")
+    run(here, "/top", mirror, status=10)
+    assert len(there.json("quota", "get", "/top/d")["quotas"]) == 1
+    there.dfs("user", "create", "late")
+    run(here, "/top", f"quota rm @/d; {mirror}")
+    assert there.json("quota", "get", "/top/d")["quotas"] == []
 
 
 def test_a_mirror_clears_the_setting_of_a_directory_that_is_renamed_between_partial_runs(new_cluster):

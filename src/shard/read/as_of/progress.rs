@@ -4,7 +4,7 @@ use crate::read::content::ResolvedContent;
 use crate::read::decisions::ShownXattrs;
 use crate::read::explain::AccessQuery;
 use crate::read::listing::list::listing_action;
-use dfs_access::{Action, Ancestors};
+use dfs_access::{Action, Ancestors, Bucket};
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::types::{
@@ -140,6 +140,12 @@ impl PendingRead {
     /// Returns whether `ancestors` includes the directory that the walk has reached.
     pub(super) fn has_entered(&self) -> bool {
         self.ancestors.count + 2 > self.depth
+    }
+
+    /// Returns the bucket that has taken the name of the directory that the walk is about to enter.
+    pub(super) fn successor(&self) -> Option<&Bucket> {
+        let last = self.ancestors.buckets.last();
+        last.filter(|it| it.depth == self.ancestors.count)
     }
 
     /// Ends the walk of a read of extended attributes.

@@ -54,26 +54,29 @@ impl SnapshotDir {
         self.ignored.as_deref().or(own)
     }
 
-    /// Returns whether its policy has a Deny that it lacked then. Reads obey that, and a copy would not.
-    pub fn has_later_deny(&self) -> bool {
-        let Some(now) = self.present_policy() else {
-            return false;
-        };
+    /// Returns whether it or its `successor` has a Deny that it lacked then. Reads obey that, and a
+    /// copy would not.
+    pub fn has_later_deny(&self, successor: Option<&Bucket>) -> bool {
         let then = self.documents().and_then(|it| it.get(DocumentKind::Policy));
         let draft = |it: &Document| PolicyDraft::parse(&it.text, it.bucket_name()).ok();
+        let is_known = |now: &PolicyDraft| {
+            then.and_then(draft)
+                .is_some_and(|then| then.has_denies_of(now))
+        };
         // A policy that cannot be parsed denies everything.
-        draft(now).is_none_or(|now| {
-            now.has_deny()
-                && !then
-                    .and_then(draft)
-                    .is_some_and(|it| it.has_denies_of(&now))
-        })
+        self.present_policies(successor)
+            .any(|now| draft(now).is_none_or(|now| now.has_deny() && !is_known(&now)))
     }
 
-    /// Returns its present bucket policy, unless its permissions and settings are as they were.
-    fn present_policy(&self) -> Option<&Document> {
-        let documents = self.present.as_ref()?.settings.documents.as_ref()?;
-        documents.get(DocumentKind::Policy)
+    /// Returns the bucket policies that reads obey besides the one that it had.
+    fn present_policies<'s>(
+        &'s self,
+        successor: Option<&'s Bucket>,
+    ) -> impl Iterator<Item = &'s Document> {
+        let present = self.present.as_ref();
+        let own = present.and_then(|it| it.settings.documents.as_deref());
+        let documents = own.into_iter().chain(successor.map(Bucket::documents));
+        documents.filter_map(|it| it.get(DocumentKind::Policy))
     }
 }
 
@@ -195,6 +198,25 @@ impl<'a> SnapshotReader<'a> {
 
     /// Returns the bucket that has taken the name of the directory `old`, which is at `depth`.
     pub fn successor(
+        &self,
+        parent: Inode,
+        name: &Name,
+        old: Inode,
+        depth: usize,
+    ) -> Result<Option<Bucket>> {
+        if let Some(Entry::Dir { inode, .. }) = self.live_entry(parent, name)?
+            && inode != old
+            && let Some(raw) = self.view.get(&keys::dir(inode))?
+        {
+            let record: DirRecord = decode(&raw)?;
+            let documents = record.settings.documents.as_ref();
+            return Ok(documents.map(|it| Bucket::new(depth, record.attrs.uid, it)));
+        }
+        Ok(None)
+    }
+
+    /// Like [`successor`](Self::successor), for a directory on a path.
+    pub fn cached_successor(
         &mut self,
         parent: Inode,
         name: &Name,
@@ -203,18 +225,7 @@ impl<'a> SnapshotReader<'a> {
     ) -> Result<Option<Bucket>> {
         let key = (parent, name.clone(), old, depth);
         if !self.successors.contains_key(&key) {
-            let mut bucket = None;
-            if let Some(Entry::Dir { inode, .. }) = self.live_entry(parent, name)?
-                && inode != old
-                && let Some(raw) = self.view.get(&keys::dir(inode))?
-            {
-                let DirRecord {
-                    attrs, settings, ..
-                } = decode(&raw)?;
-                bucket = settings
-                    .documents
-                    .map(|it| Bucket::new(depth, attrs.uid, &it));
-            }
+            let bucket = self.successor(parent, name, old, depth)?;
             self.successors.insert(key.clone(), bucket);
         }
         Ok(self.successors[&key].clone())
@@ -282,6 +293,7 @@ pub(super) fn shown_dir(
     row: &SnapshotRow,
     inode: Inode,
     dir: &SnapshotDir,
+    successor: Option<&Bucket>,
 ) -> Result<DirInfo> {
     let mut record = dir.record.clone();
     record.stats.uploads = 0;
@@ -296,7 +308,7 @@ pub(super) fn shown_dir(
     for kind in dir.ignored.iter().flat_map(|it| it.by_kind().keys()) {
         info.note_document(*kind);
     }
-    if dir.present_policy().is_some() {
+    if dir.present_policies(successor).next().is_some() {
         info.attrs.extensions.set(&HasPolicyNow);
     }
     info.attrs.extensions.set(&InSnapshot(row.id));

@@ -236,7 +236,7 @@ impl SnapshotReader<'_> {
             let row = self.home_row(id)?;
             let record = self.dir(&row, root, root)?;
             let record = record.ok_or_else(|| Error::corrupt("the shard's root has no record"))?;
-            roots.push((name, shown_dir(access, &row, root, &record)?));
+            roots.push((name, shown_dir(access, &row, root, &record, None)?));
         }
         Ok(roots)
     }

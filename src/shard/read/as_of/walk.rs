@@ -117,7 +117,7 @@ impl SnapshotReader<'_> {
             read.depth += 1;
             let entry = self.entry(row, parent, &name)?;
             if let Some(Entry::Dir { inode, .. } | Entry::Junction { inode, .. }) = &entry {
-                let bucket = self.successor(parent, &name, *inode, read.ancestors.count)?;
+                let bucket = self.cached_successor(parent, &name, *inode, read.ancestors.count)?;
                 read.ancestors.buckets.extend(bucket);
             }
             match entry {
@@ -201,7 +201,7 @@ impl SnapshotReader<'_> {
         match &read.query {
             SnapshotQuery::Stat => {
                 access.ensure(action, own.subject())?;
-                let mut info = shown_dir(access, row, read.dir, dir)?;
+                let mut info = shown_dir(access, row, read.dir, dir, read.successor())?;
                 if record.parent == read.dir && row.origin.shard != row.home {
                     info.set_behind_junction();
                 }
@@ -222,7 +222,7 @@ impl SnapshotReader<'_> {
             SnapshotQuery::Policies => access.ensure(action, own.subject())?,
             SnapshotQuery::Documents => {
                 let mut info = documents_info(access, own.subject(), dir.documents())?;
-                info.has_later_deny = dir.has_later_deny();
+                info.has_later_deny = dir.has_later_deny(read.successor());
                 read.answer = Some(SnapshotAnswer::Documents(info));
             }
             SnapshotQuery::Access(query) => {
@@ -273,7 +273,8 @@ impl SnapshotReader<'_> {
             bytes += name.as_str().len() + listed_bytes(&entry, raw.len(), attrs);
             let path = path_in(&live_path, name.as_str());
             let access = self.at(&read.path, &path, &read.ancestors);
-            entries.push((name, self.listed_info(access, row, inode, entry, attrs)?));
+            let info = self.listed_info(access, row, inode, &name, entry, attrs)?;
+            entries.push((name, info));
             Ok(true)
         };
         let end = snapshots::scan_entries_at(
@@ -316,6 +317,7 @@ impl SnapshotReader<'_> {
         access: PathAccess<'_>,
         row: &SnapshotRow,
         dir: Inode,
+        name: &Name,
         entry: Entry,
         with_attrs: bool,
     ) -> Result<EntryInfo> {
@@ -332,7 +334,10 @@ impl SnapshotReader<'_> {
                 shown_file(access, row, file)?
             }
             Entry::Dir { inode, .. } if with_attrs => match self.dir(row, dir, inode)? {
-                Some(record) => EntryInfo::Dir(shown_dir(access, row, inode, &record)?),
+                Some(record) => {
+                    let successor = self.successor(dir, name, inode, access.ancestors.count)?;
+                    EntryInfo::Dir(shown_dir(access, row, inode, &record, successor.as_ref())?)
+                }
                 None => bare,
             },
             _ => bare,
