@@ -161,7 +161,9 @@ pub use read::routes::{ROUTE_PATHS_MAX, RouteQuery};
 pub use read::scan::{
     ScanEntry, ScanItem, ScanMode, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
-pub use read::settings::{DocumentsInfo, FurtherSettings, HasPolicyNow, ScheduleSetting};
+pub use read::settings::{
+    ChangedSinceSnapshot, DocumentsInfo, FurtherSettings, HasPolicyNow, ScheduleSetting,
+};
 pub use read::ticket::{
     OpenFile, Proof, ReadTicket, RenewalTicket, SeenAt, Signed, VersionRef, WriteTicket,
 };

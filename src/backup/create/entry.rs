@@ -16,6 +16,7 @@ use serde::Serialize;
 pub(super) fn validator_of(info: &EntryInfo, is_versioned: bool) -> Option<String> {
     match info {
         EntryInfo::File(file) => file_validator(file, is_versioned),
+        EntryInfo::Dir(dir) if dir.may_have_later_deny() => None,
         // A tag misses the changes of old versions and delete markers.
         EntryInfo::Dir(dir) => dir_validator(dir).filter(|_| !is_versioned),
         EntryInfo::Bare { .. } => None,

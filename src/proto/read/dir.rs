@@ -1,6 +1,7 @@
 //! A directory in a response: its attributes, its totals, and the fields that let a diff or a backup
 //! avoid requests.
 
+use crate::read::settings::{ChangedSinceSnapshot, HasPolicyNow};
 use dfs_access::DocumentKind;
 use dfs_core::types::{
     Attrs, DirOrigin, DirTag, DirVersion, GroupId, Policy, Quota, RecursiveStats,
@@ -118,6 +119,12 @@ impl DirInfo {
     pub fn has_same_subtree(&self, other: &DirInfo) -> bool {
         let tag = self.subtree_tag();
         tag.is_some() && tag == other.subtree_tag()
+    }
+
+    /// Returns whether it is in a snapshot, and a bucket at or below it may have got a Deny since.
+    pub fn may_have_later_deny(&self) -> bool {
+        let fields = &self.attrs.extensions;
+        fields.contains::<ChangedSinceSnapshot>() || fields.contains::<HasPolicyNow>()
     }
 
     /// Returns the fields of the policy that the directory sets itself.

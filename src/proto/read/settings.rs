@@ -40,6 +40,15 @@ impl Extension for HasPolicyNow {
     const TAG: u16 = 96;
 }
 
+/// A field of a directory in a snapshot whose subtree may have changed since. So its validator does not
+/// tell whether a bucket in it has a [later Deny](DocumentsInfo::has_later_deny). It is never stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedSinceSnapshot;
+
+impl Extension for ChangedSinceSnapshot {
+    const TAG: u16 = 97;
+}
+
 /// A snapshot schedule, without the state of its runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleSetting {

@@ -15,7 +15,7 @@ use dfs_access::{Ancestors, Bucket, Details, Document, DocumentKind, Documents};
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, READ_NAMES_MAX};
 use dfs_core::types::{DfsPath, FileInfo, GroupId, Inode, Name, NameRange};
-use dfs_proto::{DirInfo, EntryInfo, HasPolicyNow, InSnapshot, Origin};
+use dfs_proto::{ChangedSinceSnapshot, DirInfo, EntryInfo, HasPolicyNow, InSnapshot, Origin};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -31,6 +31,8 @@ pub(super) struct SnapshotDir {
     pub present: Option<Inherited>,
     /// The documents that were taken from `record`, because they decide nothing.
     pub ignored: Option<Arc<Documents>>,
+    /// It still exists, and its subtree may have changed since.
+    pub has_changed: bool,
 }
 
 impl SnapshotDir {
@@ -182,6 +184,9 @@ impl<'a> SnapshotReader<'a> {
         // Otherwise a policy that was repaired since would keep its bucket from being rolled back.
         let is_top = dir == self.header.root && row.home == self.header.group;
         let ignored = record.settings.documents.take_if(|_| is_top);
+        let has_changed = live
+            .as_ref()
+            .is_some_and(|live| live.newest != record.newest || live.stats.junctions > 0);
         let mut present = live
             .map(|live| live.inherited())
             .filter(|now| *now != record.inherited());
@@ -193,6 +198,7 @@ impl<'a> SnapshotReader<'a> {
             record,
             present,
             ignored,
+            has_changed,
         }))
     }
 
@@ -310,6 +316,9 @@ pub(super) fn shown_dir(
     }
     if dir.present_policies(successor).next().is_some() {
         info.attrs.extensions.set(&HasPolicyNow);
+    }
+    if dir.has_changed {
+        info.attrs.extensions.set(&ChangedSinceSnapshot);
     }
     info.attrs.extensions.set(&InSnapshot(row.id));
     Ok(info)

@@ -169,6 +169,7 @@ impl SnapshotReader<'_> {
             record,
             present: None,
             ignored: None,
+            has_changed: false,
         })))
     }
 
