@@ -116,7 +116,8 @@ impl Attributes {
         let wanted = if has_group || self.owner.is_none() {
             self.mode
         } else {
-            self.mode_without_group
+            // `mode` may have been narrowed since.
+            self.mode_without_group & self.mode
         };
         not_kept.owners += u64::from(self.owner.is_some() && !has_owner);
         let has_xattrs = self.apply_xattrs(inode, wanted)?;
