@@ -94,7 +94,7 @@ fn is_copy(
 }
 
 /// A policy that cannot be parsed denies everything.
-fn adds_deny(wanted: &Document, present: Option<&Document>) -> bool {
+pub(super) fn adds_deny(wanted: &Document, present: Option<&Document>) -> bool {
     let Ok(wanted) = draft_of(wanted) else {
         return true;
     };

@@ -122,7 +122,7 @@ pub(crate) fn plan(
         plan.left_out.push((BUCKET_POLICY, why));
         plan.drops_restriction = true;
     }
-    if *has_later_deny && !keeps_own_policy(&plan, wanted, present) {
+    if *has_later_deny && !keeps_own_deny(&plan, wanted, present) {
         let why = "the source got a Deny after the snapshot";
         plan.left_out.push((BUCKET_POLICY, why));
         plan.drops_restriction = true;
@@ -158,11 +158,11 @@ fn changes_of(kind: SettingKind, sides: Comparison<'_>) -> Changes {
     }
 }
 
-/// Returns whether the target keeps a policy that is not the source's, as the live bucket may.
-fn keeps_own_policy(plan: &SettingsPlan, wanted: &DirSettings, present: &DirSettings) -> bool {
+/// Returns whether the target keeps a Deny that the source's policy lacks, as the live bucket may.
+fn keeps_own_deny(plan: &SettingsPlan, wanted: &DirSettings, present: &DirSettings) -> bool {
     let wanted = wanted.documents.get(&DocumentKind::Policy);
     let present = present.documents.get(&DocumentKind::Policy);
-    present.is_some_and(|present| wanted.is_none_or(|it| it.text != present.text))
+    present.is_some_and(|present| documents::adds_deny(present, wanted))
         && !plan.last.iter().any(|step| step.kind == BUCKET_POLICY)
 }
 
