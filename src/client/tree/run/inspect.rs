@@ -346,11 +346,17 @@ impl Copier<'_> {
         let verb = self.rules.keep.verb;
         // A rollback is meant to undo a later policy.
         wanted.has_later_deny &= verb != Verb::Rollback;
-        if let Some(target) = target.filter(|_| pair.path.is_root()) {
-            if let Some(source) = source.filter(|_| verb == Verb::Mirror) {
-                wanted.inherited = source.client.fs().inherited_settings(&source.root).await?;
+        if pair.path.is_root() {
+            match (source.zip(pair.source().remote_path()), verb) {
+                (None, _) | (_, Verb::Rollback) => {}
+                (Some((tree, path)), Verb::Mirror) => {
+                    wanted.inherited = tree.client.fs().inherited_settings(path).await?;
+                }
+                (Some((tree, path)), _) => {
+                    wanted.inherited.denied_as = tree.denied_as(path).await?
+                }
             }
-            if wanted.inherited != Default::default() {
+            if let Some(target) = target.filter(|_| wanted.inherited != Default::default()) {
                 present.inherited = target.client.fs().inherited_settings(&target.root).await?;
             }
         }

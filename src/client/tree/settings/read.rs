@@ -19,6 +19,14 @@ impl RemoteTree {
             _ => Ok(DirSettings::default()),
         }
     }
+
+    /// Returns [`InheritedSettings::denied_as`] for the existing directory at an absolute path.
+    pub(crate) async fn denied_as(&self, path: &DfsPath) -> Result<Vec<String>> {
+        let request = |path| call::Documents { path };
+        let info = self.client.fs().read_path(path, self.level, request);
+        let names = info.await?.denied_as.into_iter();
+        Ok(names.filter(|name| name.contains('/')).collect())
+    }
 }
 
 impl Fs<'_> {
