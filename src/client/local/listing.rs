@@ -218,6 +218,16 @@ impl Dir {
             let _ = self.unlock(stat.st_mode & u32::from(MODE_BITS));
         }
     }
+
+    /// Removes these bits from its mode.
+    pub(crate) fn clear_mode_bits(&self, bits: u16) -> Result<()> {
+        let failed = |error: Errno| local_io_error("set the permissions", &self.path, error);
+        let mode = fs::fstat(&self.file).map_err(failed)?.st_mode & u32::from(MODE_BITS);
+        if mode & u32::from(bits) != 0 {
+            fs::fchmod(&self.file, Mode::from(mode & !u32::from(bits))).map_err(failed)?;
+        }
+        Ok(())
+    }
 }
 
 impl Entry {

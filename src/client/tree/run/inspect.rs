@@ -390,6 +390,9 @@ impl Copier<'_> {
         self.tally
             .warn_of_settings(&name, plan.left_out.iter().copied());
         let is_closed = plan.drops_restriction;
+        if is_closed {
+            self.ensure_closable(dir).await?;
+        }
         {
             let mut state = dir.state.lock();
             state.is_touched |= !plan.is_empty() || is_closed;
@@ -406,6 +409,22 @@ impl Copier<'_> {
         }
         if is_closed {
             self.tally.report_closed(&name)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the target of a directory is open to other users, and is to keep its mode.
+    async fn ensure_closable(&self, dir: &Directory) -> Result<()> {
+        let pair = &dir.pair;
+        let kept = match pair.target_dir() {
+            Some(_) if dir.state.lock().is_adopted => None,
+            Some(target) => Some(target.clone()),
+            None => self.find_all(vec![&pair.path]).await?.remove(0)?,
+        };
+        if kept.is_some_and(|it| it.is_dir() && it.attrs.mode & SHARED_RIGHTS != 0) {
+            let why = "other users have access to it, and it lacks a restriction of its source";
+            let error = Error::failed(why).at(self.target_side.name(&pair.path));
+            return Err(error.hint("give it the mode 700, or copy to a new directory"));
         }
         Ok(())
     }

@@ -347,7 +347,11 @@ fn enter_dir(root: Option<&Entry>, dir: &Directory, adopts_any: bool) -> Result<
     if let Some(seen) = dir.pair.target_dir().and_then(TreeEntry::as_local) {
         let open = || name_in(root, &dir.parent, &dir.pair).open_dir();
         let local = seen.unlocked.clone().map_or_else(open, Ok)?;
-        dir.state.lock().local = Some(local);
+        let mut state = dir.state.lock();
+        if state.is_closed {
+            local.clear_mode_bits(SHARED_RIGHTS)?;
+        }
+        state.local = Some(local);
         return Ok(false);
     }
     let Some(source) = dir.pair.source_dir() else {
