@@ -1,5 +1,6 @@
 """A copy is never more open than its source: lost groups, later Deny statements, and stale settings."""
 
+import contextlib
 import itertools
 import json
 import os
@@ -101,14 +102,14 @@ def test_an_upload_gives_only_the_rights_of_the_users_own_group(verb, sites, top
     assert mode_and_group(here, f"{top}/copy/foreign") == ("0600", "staff")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="it runs dfs as another local user")
-@pytest.mark.parametrize("verb", ["get", "sync", "restore"])
-def test_a_download_gives_only_the_rights_of_the_users_own_group(verb, sites, top):
-    here, _ = sites
-    put_group_files(here, top)
+@contextlib.contextmanager
+def other_local_user(cluster, top):
+    """Yields that user's home directory, and a function that runs a command there as Ann."""
+    if os.geteuid() != 0:
+        pytest.skip("it runs dfs as another local user")
     with tempfile.TemporaryDirectory() as home:
-        binary = shutil.copy(here.binary, home)
-        identity = shutil.copy(here.login("ann")[1], home)
+        binary = shutil.copy(cluster.binary, home)
+        identity = shutil.copy(cluster.login("ann")[1], home)
         for path in [home, identity]:
             os.chown(path, OTHER_ID, OTHER_ID)
 
@@ -117,6 +118,14 @@ def test_a_download_gives_only_the_rights_of_the_users_own_group(verb, sites, to
             user = {"user": OTHER_ID, "group": OTHER_ID, "extra_groups": [], "env": {"HOME": home}}
             return subprocess.run(args, cwd=home, stdout=subprocess.PIPE, check=True, **user).stdout
 
+        yield home, dfs
+
+
+@pytest.mark.parametrize("verb", ["get", "sync", "restore"])
+def test_a_download_gives_only_the_rights_of_the_users_own_group(verb, sites, top):
+    here, _ = sites
+    put_group_files(here, top)
+    with other_local_user(here, top) as (home, dfs):
         if verb == "restore":
             dfs("backup create @/d repo")
         commands = {"get": "get -r -a @/d copy", "sync": "sync -a dfs:@/d copy"}
@@ -169,6 +178,93 @@ def test_the_copy_of_a_snapshot_stays_closed_if_a_deny_was_added_later(verb, cas
         # A rollback is meant to undo a later policy.
         run(here, source, f"snapshot rollback --yes @ {name}")
         here.dfs(*bob, "cat", f"{source}/f")
+    here.s3().delete_bucket_policy(Bucket=bucket)
+
+
+def open_bucket(cluster):
+    """Returns the name and the path of a new bucket in which everyone may read `d/f`."""
+    bucket = cluster.bucket()
+    run(cluster, f"/s3/{bucket}", "put -p - @/d/f; chmod -R 755 @")
+    return bucket, f"/s3/{bucket}"
+
+
+def test_an_incremental_backup_has_a_deny_that_is_later_than_its_snapshot(sites, top, tmp_path):
+    here, _ = sites
+    bob = here.login("bob")
+    bucket, _ = open_bucket(here)
+    first, second = f"{top[1:]}-1", f"{top[1:]}-2"
+    backup = f"backup create /s3 {tmp_path}/repo --snapshot"
+    run(here, top, f"snapshot create /s3 {first}; {backup} {first}; snapshot create /s3 {second}")
+    set_policy(here, bucket, "Deny", {"AWS": "bob"})
+    run(here, top, f"{backup} {second}")
+    run(here, top, f"backup restore -a {tmp_path}/repo latest dfs:@/copy", status=10)
+    assert here.dfs("cat", f"{top}/copy/{bucket}/d/f").stdout == b"text"
+    here.dfs(*bob, "cat", f"{top}/copy/{bucket}/d/f", status=5)
+    here.s3().delete_bucket_policy(Bucket=bucket)
+
+
+def test_a_policy_of_the_target_without_a_deny_does_not_replace_a_later_one(sites, top, tmp_path):
+    here, _ = sites
+    bob = here.login("bob")
+    bucket, source = open_bucket(here)
+    run(here, source, "snapshot create @ one")
+    set_policy(here, bucket, "Deny", {"AWS": "bob"})
+    run(here, source, f"backup create --snapshot one @ {tmp_path}/repo")
+    here.s3().delete_bucket_policy(Bucket=bucket)
+    target = here.bucket()
+    set_policy(here, target, "Allow", {"AWS": "ann"})
+    run(here, f"/s3/{target}", f"chmod 755 @; backup restore -a {tmp_path}/repo latest dfs:@", status=10)
+    here.dfs(*bob, "cat", f"/s3/{target}/d/f", status=5)
+
+
+@pytest.mark.parametrize("verb", ["cp", "clone"])
+def test_the_copy_of_a_part_of_a_bucket_stays_closed_if_a_deny_covers_it(verb, sites, top):
+    here, _ = sites
+    bob = here.login("bob")
+    bucket, source = open_bucket(here)
+    run(here, source, "snapshot create @/d one")
+    set_policy(here, bucket, "Deny", {"AWS": "bob"})
+    command = {
+        "cp": f"cp -r {source}/d @/copy",
+        "clone": f"snapshot clone {source}/d one @/copy",
+    }[verb]
+    assert "only its owner gets access" in run(here, top, command)
+    assert here.dfs("cat", f"{top}/copy/f").stdout == b"text"
+    here.dfs(*bob, "cat", f"{top}/copy/f", status=5)
+    here.s3().delete_bucket_policy(Bucket=bucket)
+
+
+@pytest.mark.parametrize("command", ["get -r @/d .", "get -r -a @/d .", "sync -a dfs:@/d d"])
+def test_a_download_that_a_deny_covers_stays_closed_although_it_lacks_its_group(command, sites):
+    here, _ = sites
+    bucket, source = open_bucket(here)
+    here.login("bob")
+    set_policy(here, bucket, "Deny", {"AWS": "bob"})
+    with other_local_user(here, source) as (home, dfs):
+        for _ in range(2):
+            dfs(command)
+            assert Path(home, "d").stat().st_mode & 0o777 == 0o700
+    here.s3().delete_bucket_policy(Bucket=bucket)
+
+
+@pytest.mark.parametrize("verb", ["get", "cp"])
+def test_nothing_that_a_deny_covers_is_copied_into_an_open_directory(verb, sites, top, tmp_path):
+    here, _ = sites
+    here.login("bob")
+    bucket, source = open_bucket(here)
+    set_policy(here, bucket, "Deny", {"AWS": "bob"})
+    (tmp_path / "d").mkdir()
+    run(here, top, "mkdir @/d")
+    for mode, names in [(0o775, []), (0o700, ["f"])]:
+        (tmp_path / "d").chmod(mode)
+        run(here, top, f"chmod {mode:o} @/d")
+        if verb == "get":
+            said = run(here, top, f"get -r {source}/d {tmp_path}/", status=None)
+            assert os.listdir(tmp_path / "d") == names
+        else:
+            said = run(here, top, f"cp -r {source}/d @/", status=None)
+            assert here.dfs("ls", f"{top}/d").stdout.decode().split() == names
+        assert ("other users have access to it" in said) == (not names)
     here.s3().delete_bucket_policy(Bucket=bucket)
 
 

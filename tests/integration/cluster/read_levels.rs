@@ -167,11 +167,13 @@ fn a_validator_holds_until_something_changes_and_opens_nothing() {
     };
     // Both directions, with IP, UDP and QUIC headers. The first round also has the handshake.
     until(WITHIN, "an exchange takes less than 200 bytes", || {
-        for _ in 0..100 {
+        let sizes = Vec::from_iter((0..100).map(|_| {
             assert_eq!(node.exchange(&request), ClientResponse::NotModified);
-        }
-        let carried = link.carried();
-        carried.up + carried.down < 100 * 200
+            let carried = link.carried();
+            carried.up + carried.down
+        }));
+        eprintln!("{sizes:?}");
+        sizes.iter().sum::<u64>() < 100 * 200
     });
 
     cluster.write("line", b"more");
