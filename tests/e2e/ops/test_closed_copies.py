@@ -213,7 +213,8 @@ def test_a_policy_of_the_target_without_a_deny_does_not_replace_a_later_one(site
     here.s3().delete_bucket_policy(Bucket=bucket)
     target = here.bucket()
     set_policy(here, target, "Allow", {"AWS": "ann"})
-    run(here, f"/s3/{target}", f"chmod 755 @; backup restore -a {tmp_path}/repo latest dfs:@", status=10)
+    here.dfs("chmod", "755", f"/s3/{target}")
+    run(here, f"/s3/{target}", f"backup restore -a {tmp_path}/repo latest dfs:@", status=10)
     here.dfs(*bob, "cat", f"/s3/{target}/d/f", status=5)
 
 
