@@ -294,7 +294,7 @@ pub enum ClientRequest {
     },
     /// Asks whether chunks are stored, offline or lost.
     Chunks(ChunkQuery),
-    /// Returns the documents of a directory with their authors, also below `.snap`. Linearizable.
+    /// Returns the documents of a directory with their authors, also below `.snap`.
     Documents {
         path: DfsPath,
     },

@@ -129,7 +129,7 @@ async fn read_attrs(run: &BackupRun, dir: &ChangedDir) -> Result<(BackupEntry, D
         Some(_) => fs.xattrs(&dir.path, level).await?,
         None => Xattrs::default(),
     };
-    let settings = fs.dir_settings(&dir.path, &info).await?;
+    let settings = fs.dir_settings(&dir.path, &info, level).await?;
     if !settings.withheld.is_empty() {
         let kinds = settings.withheld.keys();
         let names = Vec::from_iter(kinds.map(|kind| SettingKind::Document(*kind).name()));

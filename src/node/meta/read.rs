@@ -304,8 +304,12 @@ impl Meta {
     }
 
     /// Serves `Documents`.
-    pub(crate) async fn documents(&self, caller: &Caller, path: DfsPath) -> Result<ClientResponse> {
-        let level = ReadLevel::Linearizable;
+    pub(crate) async fn documents(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+        level: ReadLevel,
+    ) -> Result<ClientResponse> {
         if path.is_snapshot_path() {
             let query = SnapshotQuery::Documents;
             return self.read_snapshot(caller, path, query, level).await;

@@ -188,7 +188,9 @@ impl Node {
             ClientRequest::Bucket { path, action } => {
                 Box::pin(self.meta.bucket(caller, path, action)).await
             }
-            ClientRequest::Documents { path } => Box::pin(self.meta.documents(caller, path)).await,
+            ClientRequest::Documents { path } => {
+                Box::pin(self.meta.documents(caller, path, level)).await
+            }
             ClientRequest::Accounts => Ok(ClientResponse::Accounts(self.cluster.accounts())),
             ClientRequest::Versions { path } => {
                 Box::pin(self.meta.versions(caller, path, level)).await

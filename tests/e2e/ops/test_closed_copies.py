@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.harness import Cluster
+from e2e.harness import Cluster, until
 
 pytestmark = pytest.mark.slow
 
@@ -267,6 +267,22 @@ def test_nothing_that_a_deny_covers_is_copied_into_an_open_directory(verb, sites
             assert here.dfs("ls", f"{top}/d").stdout.decode().split() == names
         assert ("other users have access to it" in said) == (not names)
     here.s3().delete_bucket_policy(Bucket=bucket)
+
+
+def test_a_stale_get_needs_no_quorum_to_see_a_deny(new_cluster, tmp_path):
+    cluster = new_cluster(3)
+    cluster.login("bob")
+    bucket, source = open_bucket(cluster)
+    set_policy(cluster, bucket, "Deny", {"AWS": "bob"})
+    cluster.dfs("mkdir", f"{source}/last")
+    stale = ["--node", cluster.nodes[0].listen, "--read", "stale"]
+    until(lambda: cluster.dfs("stat", *stale, f"{source}/last", status=None).returncode == 0, "it has all")
+    for node in cluster.nodes[1:]:
+        node.kill()
+    for name, path in [("bucket", source), ("part", f"{source}/d")]:
+        cluster.dfs("get", "-r", *stale, path, tmp_path / name)
+        assert (tmp_path / name).stat().st_mode & 0o777 == 0o700
+        assert [it.read_text() for it in (tmp_path / name).rglob("f")] == ["text"]
 
 
 def test_a_mirror_clears_what_one_partial_run_has_set_and_later_ones_have_left(new_cluster):

@@ -15,16 +15,17 @@ impl RemoteTree {
         entry: Option<(&DfsPath, &EntryInfo)>,
     ) -> Result<DirSettings> {
         match entry {
-            Some((path, EntryInfo::Dir(dir))) => self.client.fs().dir_settings(path, dir).await,
+            Some((path, EntryInfo::Dir(dir))) => {
+                self.client.fs().dir_settings(path, dir, self.level).await
+            }
             _ => Ok(DirSettings::default()),
         }
     }
 
     /// Returns [`InheritedSettings::denied_as`] for the existing directory at an absolute path.
     pub(crate) async fn denied_as(&self, path: &DfsPath) -> Result<Vec<String>> {
-        let request = |path| call::Documents { path };
-        let info = self.client.fs().read_path(path, self.level, request);
-        let names = info.await?.denied_as.into_iter();
+        let info = self.client.fs().documents(path, self.level).await?;
+        let names = info.denied_as.into_iter();
         Ok(names.filter(|name| name.contains('/')).collect())
     }
 }
@@ -35,10 +36,15 @@ impl Fs<'_> {
     ///
     /// # Errors
     /// Those of [`stat`](Fs::stat).
-    pub async fn dir_settings(self, path: &DfsPath, dir: &DirInfo) -> Result<DirSettings> {
+    pub async fn dir_settings(
+        self,
+        path: &DfsPath,
+        dir: &DirInfo,
+        level: ReadLevel,
+    ) -> Result<DirSettings> {
         let mut info = DocumentsInfo::default();
         if dir.has_documents() || dir.attrs.extensions.contains::<HasPolicyNow>() {
-            info = Box::pin(self.documents(path)).await?;
+            info = Box::pin(self.documents(path, level)).await?;
         }
         let FurtherSettings {
             admin_fields,
@@ -62,9 +68,10 @@ impl Fs<'_> {
     /// # Errors
     /// Those of [`stat`](Fs::stat), but a live path may be missing.
     pub async fn inherited_settings(self, path: &DfsPath) -> Result<InheritedSettings> {
+        let level = ReadLevel::Linearizable;
         let mut existing = path.clone();
         let info = loop {
-            match (self.documents(&existing).await, existing.parent()) {
+            match (self.documents(&existing, level).await, existing.parent()) {
                 (Err(error), Some(parent))
                     if error.code == Code::NotFound && !path.is_snapshot_path() =>
                 {
@@ -74,7 +81,7 @@ impl Fs<'_> {
             }
         };
         let request = |path| call::Policy { path };
-        let policies = self.read_path(&existing, ReadLevel::Linearizable, request);
+        let policies = self.read_path(&existing, level, request);
         let above = policies.await?.into_iter().filter(|(dir, _)| dir != path);
         let above = Policy::inherited(above.map(|(_, policy)| policy));
         let missing = &path.as_str()[existing.as_str().len()..];
@@ -86,8 +93,8 @@ impl Fs<'_> {
         })
     }
 
-    async fn documents(self, path: &DfsPath) -> Result<DocumentsInfo> {
+    async fn documents(self, path: &DfsPath, level: ReadLevel) -> Result<DocumentsInfo> {
         let request = |path| call::Documents { path };
-        self.read_path(path, ReadLevel::Linearizable, request).await
+        self.read_path(path, level, request).await
     }
 }

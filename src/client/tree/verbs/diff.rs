@@ -130,7 +130,9 @@ impl SnapshotDiff {
             return Ok(false);
         };
         let fs = self.live.client.fs();
-        Ok(fs.dir_settings(old_path, old).await? != fs.dir_settings(new_path, new).await?)
+        let level = self.live.level;
+        let old = fs.dir_settings(old_path, old, level).await?;
+        Ok(old != fs.dir_settings(new_path, new, level).await?)
     }
 }
 
