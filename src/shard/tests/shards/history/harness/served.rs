@@ -127,7 +127,16 @@ fn verify_batches(home: &MemKeyspace, top: &str, tree: &TreeRecords) {
     let reads = paths.flat_map(|at| queries.clone().map(|query| (at.clone(), query)));
     let reads = Vec::from_iter(reads);
     for user in [admin(), ann()] {
-        let start = |reads: &[_]| as_of::start_reads(&home, &user, reads).unwrap();
+        let start = |reads: &[_]| {
+            let mut started = as_of::start_reads(&home, &user, reads).unwrap();
+            for progress in &mut started {
+                // Only whether this counter grows has a meaning.
+                if let ReadProgress::Pending(read) = progress {
+                    read.steps = 0;
+                }
+            }
+            started
+        };
         for (read, batched) in reads.chunks(1).zip(start(&reads)) {
             assert_eq!(start(read), [batched], "{read:?}");
         }
