@@ -197,6 +197,9 @@ impl State {
             ClientRequest::Policy { path, .. } => {
                 ClientResponse::Policy(read::policies(keyspace, &path)?)
             }
+            ClientRequest::Documents { path } => {
+                ClientResponse::Documents(read::UserView::unchecked(keyspace).documents(&path)?)
+            }
             other => self.read_other(other)?,
         })
     }

@@ -1,8 +1,10 @@
 //! The state of one run. Its methods are in the files of their steps.
 
+use crate::transfer::settings::InheritedSettings;
 use crate::tree::attrs::AttrMapper;
 use crate::tree::directory::{Item, OpenDir, Scope};
-use crate::tree::entry::{LinkId, Pair};
+use crate::tree::entry::{LinkId, Pair, TreeEntry};
+use crate::tree::keep::Verb;
 use crate::tree::plan::{Removals, Rules};
 use crate::tree::remote::RemoteTree;
 use crate::tree::tally::Tally;
@@ -13,6 +15,7 @@ use dfs_core::types::{DfsPath, DirTag, FileId, WallTime};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use tokio::sync::OnceCell;
 
 /// An earlier state of the source, and the copy of it that the target was.
 pub(crate) struct Base {
@@ -66,6 +69,8 @@ pub(super) struct Copier<'a> {
     pub(super) renamed: Renamed,
     /// The directories whose source does not fit in their quota.
     pub(super) over_quota: BTreeMap<DfsPath, Error>,
+    /// The result of [`inherited_by`](Self::inherited_by).
+    pub(super) source_inherited: OnceCell<InheritedSettings>,
     pub(super) deferred: Mutex<Deferred>,
 }
 
@@ -107,6 +112,23 @@ pub(super) enum Work {
 }
 
 impl Copier<'_> {
+    /// Returns what protects the top of the source from above, as far as the verb cares.
+    pub(super) async fn inherited_by(&self, top: &TreeEntry) -> Result<&InheritedSettings> {
+        let tree = self.source.and_then(Side::tree);
+        let dir = top.remote_path().filter(|_| top.is_dir());
+        let read = || async {
+            match (tree.zip(dir), self.rules.keep.verb) {
+                (None, _) | (_, Verb::Rollback) => Ok(InheritedSettings::default()),
+                (Some((tree, dir)), Verb::Mirror) => tree.client.fs().inherited_settings(dir).await,
+                (Some((tree, dir)), _) => Ok(InheritedSettings {
+                    denied_as: tree.denied_as(dir).await?,
+                    ..InheritedSettings::default()
+                }),
+            }
+        };
+        self.source_inherited.get_or_try_init(read).await
+    }
+
     /// Prepares the directories of these entries for a change, which also sets their times.
     pub(super) async fn touch(&self, scopes: Vec<&Scope>) -> Result<()> {
         let mut dirs = Vec::from_iter(scopes.into_iter().flatten());

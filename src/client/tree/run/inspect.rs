@@ -347,14 +347,8 @@ impl Copier<'_> {
         // A rollback is meant to undo a later policy.
         wanted.has_later_deny &= verb != Verb::Rollback;
         if pair.path.is_root() {
-            match (source.zip(pair.source().remote_path()), verb) {
-                (None, _) | (_, Verb::Rollback) => {}
-                (Some((tree, path)), Verb::Mirror) => {
-                    wanted.inherited = tree.client.fs().inherited_settings(path).await?;
-                }
-                (Some((tree, path)), _) => {
-                    wanted.inherited.denied_as = tree.denied_as(path).await?
-                }
+            if source.is_some() {
+                wanted.inherited = self.inherited_by(pair.source()).await?.clone();
             }
             if let Some(target) = target.filter(|_| wanted.inherited != Default::default()) {
                 present.inherited = target.client.fs().inherited_settings(&target.root).await?;

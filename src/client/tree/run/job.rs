@@ -31,6 +31,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::sync::OnceCell;
 
 /// The task of making a target like a source.
 pub(in crate::tree) struct Job<'a> {
@@ -307,9 +308,17 @@ impl<'a> Job<'a> {
             source_renames,
             renamed: prelude.renamed,
             over_quota: prelude.over_quota,
+            source_inherited: OnceCell::new(),
             deferred: Mutex::default(),
         };
-        copier.schedule(walk, [None].into(), Pass::Main).await?;
+        // This saves a round trip. The planner reports a failure.
+        let read_ahead = async {
+            if let Source::Tree(_, top) = &self.source {
+                let _ = copier.inherited_by(top).await;
+            }
+            Ok(())
+        };
+        tokio::try_join!(read_ahead, copier.schedule(walk, [None].into(), Pass::Main))?;
         let report = tally.finish()?;
         if let (Some(tree), Source::Tree(_, top)) = (self.source_tree(), &self.source) {
             let fs = tree.client.fs();
