@@ -275,7 +275,7 @@ def test_a_stale_get_needs_no_quorum_to_see_a_deny(new_cluster, tmp_path):
     bucket, source = open_bucket(cluster)
     set_policy(cluster, bucket, "Deny", {"AWS": "bob"})
     cluster.dfs("mkdir", f"{source}/last")
-    stale = ["--node", cluster.nodes[0].listen, "--read", "stale"]
+    stale = ["--cluster", cluster.nodes[0].listen, "--read", "stale"]
     until(lambda: cluster.dfs("stat", *stale, f"{source}/last", status=None).returncode == 0, "it has all")
     for node in cluster.nodes[1:]:
         node.kill()
