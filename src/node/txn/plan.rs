@@ -289,6 +289,32 @@ impl Plan {
     }
 }
 
+/// Fails if a request undeletes a shard and then renames or removes it. The shard could not check
+/// the permission for that, because it has no path until the commit, and it cannot be merged.
+pub(super) fn ensure_undeleted_stay(ops: &[Op], reattachments: &[Reattachment]) -> Result<()> {
+    if reattachments.iter().all(|it| it.from.is_some()) {
+        return Ok(());
+    }
+    let mut undeleted = BTreeSet::new();
+    for facts in ops.iter().map(Op::facts) {
+        for (path, role) in facts.roles() {
+            if role == PathRole::Restored {
+                undeleted.insert(path.as_str());
+            } else if (role.detaches() || facts.cleared == Some(path)) && overlaps(&undeleted, path)
+            {
+                return Err(Reason::DependsAcrossShards.at(path));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether one of `paths` is at, above or below `path`.
+fn overlaps(paths: &BTreeSet<&str>, path: &DfsPath) -> bool {
+    let path = path.as_str();
+    has_at_or_below(paths, path) || lookup::ancestry(path).any(|above| paths.contains(above))
+}
+
 /// Combines the reattachments that several shards have reported. The source of a junction knows only
 /// its old link, and the target only its new one.
 pub(super) fn combine(reported: impl IntoIterator<Item = Reattachment>) -> Vec<Reattachment> {

@@ -105,7 +105,10 @@ fn note_link(batch: &mut WriteBatch<'_>, shard: GroupId) -> Result<()> {
         };
         add_former_child(batch, &former)?;
     }
-    batch.reattachment_log.before.entry(shard).or_insert(link);
+    let log = &mut batch.reattachment_log;
+    if *log.before.entry(shard).or_insert_with(|| link.clone()) != link {
+        log.changed_between.insert(shard);
+    }
     Ok(())
 }
 
@@ -157,14 +160,16 @@ pub(crate) fn children_towards(batch: &mut WriteBatch<'_>, top: &DfsPath) -> Res
 
 /// Returns the changes that the current request has made to the links of child shards, in the order
 /// of their ids.
+///
+/// A link that was changed and changed back is included, as after a removal and an undelete. The
+/// operations in between saw another tree than the one by which they were routed.
 pub(crate) fn reattachments(batch: &mut WriteBatch<'_>) -> Result<Vec<Reattachment>> {
     let mut changed = Vec::new();
     for (shard, from) in batch.reattachment_log.before.clone() {
         let to = link_of(batch, shard)?;
-        // Report a shard that the request assumed to be empty even if its link is unchanged, as
-        // after a removal and an undelete. The assumption must still be checked.
-        let require_empty = batch.reattachment_log.assumed_empty.contains(&shard);
-        if from != to || require_empty {
+        let log = &batch.reattachment_log;
+        let require_empty = log.assumed_empty.contains(&shard);
+        if from != to || require_empty || log.changed_between.contains(&shard) {
             changed.push(Reattachment {
                 shard,
                 require_empty,

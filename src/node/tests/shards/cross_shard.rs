@@ -180,6 +180,46 @@ fn dependent_operations_merge_the_shard_between_them() {
     });
 }
 
+/// The put is routed by the tree before the batch, where its directory is the shard.
+#[test]
+fn write_while_a_shard_is_renamed_away_and_back_lands_where_its_path_leads() {
+    run(async {
+        let mut user = User::with_shards(7, &[], &["/a"]).await;
+        let ops = vec![
+            rename("/a", "/x", Never),
+            mkdir("/a"),
+            put("/a/f", "text", Absent),
+            rename("/a", "/y", Never),
+            rename("/x", "/a", Never),
+        ];
+        let results = user.batch(ops).await.unwrap();
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+        assert_eq!(user.describe("/a", false).len(), 1);
+        assert_eq!(user.describe("/y", false).len(), 2);
+        user.stop();
+    });
+}
+
+#[test]
+fn batch_cannot_undelete_a_shard_and_then_remove_or_rename_it() {
+    run(async {
+        let mut user = User::with_shards(8, &[], &["/d/a"]).await;
+        let mut batch = async |ops| user.batch(ops).await.map(|it| it.iter().all(Result::is_ok));
+        assert_eq!(batch(vec![remove("/d", Removal::Tree)]).await, Ok(true));
+        for then in [
+            remove("/d", Removal::Tree),
+            remove("/d/a", Removal::Tree),
+            rename("/d/a", "/x", Never),
+        ] {
+            let refused = batch(vec![undelete("/d"), then]).await.unwrap_err();
+            assert!(refused.is(Reason::DependsAcrossShards), "{refused}");
+        }
+        let unrelated = vec![undelete("/d"), mkdir("/x"), rename("/x", "/y", Never)];
+        assert_eq!(batch(unrelated).await, Ok(true));
+        user.stop();
+    });
+}
+
 #[test]
 fn merged_shard_is_kept_for_the_release_delay_and_while_it_is_pinned() {
     run(async {

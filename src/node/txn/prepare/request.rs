@@ -5,7 +5,7 @@ use crate::replica::group::Group;
 use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
-use crate::txn::plan::{Denials, Obstacle, Plan, combine};
+use crate::txn::plan::{Denials, Obstacle, Plan, combine, ensure_undeleted_stay};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime, Timestamp, Uid};
 use dfs_proto::delegation::QueuedBatch;
@@ -132,6 +132,7 @@ impl Coordinator {
         // empty.
         if ops.len() > 1 {
             plan.ensure_not_reattached(&reattachments)?;
+            ensure_undeleted_stay(ops, &reattachments)?;
         }
         for (index, result) in responses.results().chain(cause_of_abort(&trial)) {
             plan.ensure_final(&ops[index], result, &reattachments)?;

@@ -14,6 +14,8 @@ pub(crate) struct ReattachmentLog {
     pub(crate) revision: Revision,
     /// Each shard's link at the start of the request; `None`: it was not attached here.
     pub(crate) before: BTreeMap<GroupId, Option<ParentLink>>,
+    /// The shards that had another link between two operations.
+    pub(crate) changed_between: BTreeSet<GroupId>,
     /// The shards that were removed on the assumption that they are empty.
     pub(crate) assumed_empty: BTreeSet<GroupId>,
     /// The shards that must stay in their place, as the leader has found.

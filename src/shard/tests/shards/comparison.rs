@@ -180,6 +180,34 @@ fn any_interleaving() -> BoxedStrategy<Interleaving> {
     .boxed()
 }
 
+fn compare(steps: Vec<Step>) {
+    let dirs = ["/a/a", "/a/b", "/b/a", "/b/b", "/c/c"];
+    let mut reference = TestShard::new(policy());
+    for dir in dirs {
+        reference.op(mkdir_all(dir));
+    }
+    let mut sharded = ShardSet::with(&dirs, &["/a", "/b", "/b/b"]);
+    sharded.count_owners();
+    let mut both = Comparison { sharded, reference };
+    for step in steps {
+        both.step(step);
+        both.sharded.check();
+        let expected = describe(&[&both.reference.keyspace], "/", false);
+        assert_eq!(both.sharded.describe("/", false), expected);
+    }
+}
+
+#[test]
+fn no_operation_runs_in_a_shard_whose_link_the_batch_changes_and_changes_back() {
+    let [away, back] =
+        [("/a", "/x"), ("/x", "/a")].map(|it| rename(it.0, it.1, Replacement::Never));
+    for (away, back) in [(remove("/a", Removal::Tree), undelete("/a")), (away, back)] {
+        let with_write = vec![away.clone(), mkdir_all("/a/new"), back.clone()];
+        let request = |ops| Step::Request(ops, [Interleaving::Nothing, Interleaving::Nothing]);
+        compare(vec![request(with_write), request(vec![away, back])]);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         failure_persistence: None,
@@ -188,19 +216,6 @@ proptest! {
 
     #[test]
     fn many_shards_act_as_one(steps in prop::collection::vec(any_step(any_interleaving()), 0..30)) {
-        let dirs = ["/a/a", "/a/b", "/b/a", "/b/b", "/c/c"];
-        let mut reference = TestShard::new(policy());
-        for dir in dirs {
-            reference.op(mkdir_all(dir));
-        }
-        let mut sharded = ShardSet::with(&dirs, &["/a", "/b", "/b/b"]);
-        sharded.count_owners();
-        let mut both = Comparison { sharded, reference };
-        for step in steps {
-            both.step(step);
-            both.sharded.check();
-            let expected = describe(&[&both.reference.keyspace], "/", false);
-            prop_assert_eq!(both.sharded.describe("/", false), expected);
-        }
+        compare(steps);
     }
 }
