@@ -16,7 +16,9 @@ use std::collections::VecDeque;
 
 /// Steps that are planned together for a local target, where each may open a directory.
 const LOCAL_STEPS: usize = 256;
-/// The same for a cluster. Half of them may be `Leave`, and a full request remains.
+/// The same for an upload. More would only fill more requests with content at the same time.
+const UPLOAD_STEPS: usize = BATCH_ITEMS_MAX;
+/// The same for other copies to a cluster. Half of them may be `Leave`, and a full request remains.
 const CLUSTER_STEPS: usize = 2 * BATCH_ITEMS_MAX;
 /// The most removals that wait for the end of a run. Beyond that, they are made early.
 const DEFERRED_REMOVALS_MAX: usize = 1 << 16;
@@ -105,7 +107,11 @@ impl Copier<'_> {
         } else {
             self.rules.jobs.max(1)
         };
-        let batch = if is_local { LOCAL_STEPS } else { CLUSTER_STEPS };
+        let batch = match self.source {
+            _ if is_local => LOCAL_STEPS,
+            Some(source) if source.tree().is_none() => UPLOAD_STEPS,
+            _ => CLUSTER_STEPS,
+        };
         queues.collect_ended();
         if pass == Pass::Main {
             let mut deferred = self.deferred.lock();

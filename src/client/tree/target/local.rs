@@ -31,6 +31,8 @@ const BATCH_FILES_MAX: usize = 64;
 const BATCH_BYTES_MAX: u64 = MIB;
 /// Each directory of a batch in flight takes a descriptor.
 const BATCH_DIRS_MAX: usize = 8;
+/// A batch of this many bytes is worth its request, and takes no further directory.
+const BATCH_BYTES_MIN: u64 = MIB / 8;
 
 pub(in crate::tree) struct LocalTarget<'a> {
     env: &'a Env,
@@ -248,9 +250,14 @@ impl Target for LocalTarget<'_> {
             let size = item.pair.source().size;
             let dir_of = |item: &Item| item.scope.as_ref().map(Arc::as_ptr);
             let last = batches.last().and_then(|batch| batch.last());
-            dirs += usize::from(last.map(dir_of) != Some(dir_of(&item)));
+            let bytes_max = if last.map(dir_of) == Some(dir_of(&item)) {
+                BATCH_BYTES_MAX
+            } else {
+                dirs += 1;
+                BATCH_BYTES_MIN
+            };
             let fits = |batch: &&mut Vec<Item>| {
-                batch.len() < BATCH_FILES_MAX && bytes < BATCH_BYTES_MAX && dirs <= BATCH_DIRS_MAX
+                batch.len() < BATCH_FILES_MAX && bytes < bytes_max && dirs <= BATCH_DIRS_MAX
             };
             match batches.last_mut().filter(fits) {
                 Some(batch) => batch.push(item),
