@@ -256,14 +256,14 @@ def test_nothing_that_a_deny_covers_is_copied_into_an_open_directory(verb, sites
     set_policy(here, bucket, "Deny", {"AWS": "bob"})
     (tmp_path / "d").mkdir()
     run(here, top, "mkdir @/d")
-    for mode, names in [(0o775, []), (0o700, ["f"])]:
+    for mode, status, names in [(0o775, 1, []), (0o700, 0, ["f"])]:
         (tmp_path / "d").chmod(mode)
         run(here, top, f"chmod {mode:o} @/d")
         if verb == "get":
-            said = run(here, top, f"get -r {source}/d {tmp_path}/", status=None)
+            said = run(here, top, f"get -r {source}/d {tmp_path}/", status=status)
             assert os.listdir(tmp_path / "d") == names
         else:
-            said = run(here, top, f"cp -r {source}/d @/", status=None)
+            said = run(here, top, f"cp -r {source}/d @/", status=status)
             assert here.dfs("ls", f"{top}/d").stdout.decode().split() == names
         assert ("other users have access to it" in said) == (not names)
     here.s3().delete_bucket_policy(Bucket=bucket)
