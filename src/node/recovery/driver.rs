@@ -3,7 +3,7 @@
 
 use crate::recovery::component::Recovery;
 use crate::recovery::messages::{Action, NodeSurvey, Questions, Request};
-use crate::recovery::plan::{NewVoter, RecoverySource, Step, next_step};
+use crate::recovery::plan::{AwaitedTxns, NewVoter, RecoverySource, Step, next_step};
 use crate::recovery::survey::Survey;
 use crate::recovery::warnings;
 use crate::replica::lifecycle::recovery::{ForceVoter, SET_ASIDE_DIR};
@@ -206,6 +206,7 @@ impl Recovery {
         may_force: bool,
     ) -> Result<()> {
         let mut previous = None;
+        let mut awaited = AwaitedTxns::default();
         let mut moved = BTreeSet::new();
         let mut steps = 0;
         let mut progress_at = self.env.clock.now();
@@ -226,7 +227,10 @@ impl Recovery {
             moved = survey.exported();
             let step = match failures.into_iter().next() {
                 Some(error) => Step::Wait(error.message),
-                None => next_step(&survey, ban),
+                None => match next_step(&survey, ban) {
+                    Step::Done => awaited.last_step(&survey),
+                    step => step,
+                },
             };
             if previous.replace(step.clone()).as_ref() != Some(&step) {
                 continue;

@@ -7,11 +7,13 @@
 //! 4. A shard restarts empty only after all other groups have applied their logs, in which the
 //!    split that creates its replica may still wait.
 //! 5. Junctions and moved entries are repaired last, and only while no transaction is in doubt.
+//! 6. A recovery is done only after the transactions from before it. Shards that agree now may
+//!    disagree once a participant applies a commit, because it has lost the commits that followed.
 
 use crate::recovery::junctions;
 use crate::recovery::messages::ReplicaState;
 use crate::recovery::survey::Survey;
-use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, NodeId, ReplicaId};
+use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, NodeId, ReplicaId, TxnId};
 use dfs_shard::schema::steps::RecoveryStep;
 use dfs_shard::txn::survey::ShardSurvey;
 use dfs_store::recovery_file::Ban;
@@ -52,6 +54,24 @@ pub(super) enum RecoverySource {
     Replica,
     /// Nothing. A child shard keeps its parent and the identity of its root directory.
     Empty(Option<(GroupId, Inode, FileId)>),
+}
+
+/// The transactions that a recovery waits for (rule 6): those of the first survey that left nothing
+/// else to do. A busy cluster always has later ones.
+#[derive(Default)]
+pub(super) struct AwaitedTxns(Option<BTreeSet<(GroupId, TxnId)>>);
+
+impl AwaitedTxns {
+    /// Returns the step that follows from a survey in which [`next_step`] has found nothing to do.
+    pub fn last_step(&mut self, survey: &Survey) -> Step {
+        let mut in_doubt = BTreeSet::new();
+        for (group, shard) in survey.shards() {
+            in_doubt.extend(shard.in_doubt.keys().map(|txn| (group, *txn)));
+        }
+        let awaited = self.0.get_or_insert_with(|| in_doubt.clone());
+        awaited.retain(|txn| in_doubt.contains(txn));
+        awaited.first().map_or(Step::Done, |it| wait_for_txns(it.0))
+    }
 }
 
 /// Returns the next step of the recovery that `ban` describes.
@@ -124,7 +144,7 @@ fn repair_namespace(survey: &Survey) -> Option<Step> {
     }
     let in_doubt = shards.iter().find(|(_, shard)| !shard.in_doubt.is_empty());
     Some(match in_doubt {
-        Some((group, _)) => Step::Wait(format!("shard {group} has cross-shard changes in flight")),
+        Some((group, _)) => wait_for_txns(*group),
         None => Step::Change(changes),
     })
 }
@@ -183,6 +203,10 @@ fn force(
     };
     let voters: Vec<NewVoter> = groups.into_iter().map(voter).collect();
     (!voters.is_empty()).then_some(Step::Force(voters))
+}
+
+fn wait_for_txns(group: GroupId) -> Step {
+    Step::Wait(format!("shard {group} has cross-shard changes in flight"))
 }
 
 fn wait_for_leader(group: GroupId) -> Step {

@@ -101,7 +101,7 @@ impl Survey {
         let registered = self.root().into_iter().flat_map(|root| root.shards.keys());
         named.extend(registered.map(|group| (*group, None)));
         for (parent, shard) in self.shards() {
-            for other in &shard.in_doubt {
+            for other in shard.in_doubt.values() {
                 named.entry(*other).or_default();
             }
             for junction in &shard.junctions {

@@ -1,12 +1,14 @@
 //! Tests the planner on made-up reports.
 
 use crate::recovery::messages::{Contents, NodeSurvey, ReplicaState, ReplicaSurvey, RootSurvey};
-use crate::recovery::plan::{NewVoter, RecoverySource, Step, next_step};
+use crate::recovery::plan::{AwaitedTxns, NewVoter, RecoverySource, Step, next_step};
 use crate::recovery::survey::Survey;
 use crate::recovery::survivor::ensure_corruption;
 use crate::recovery::{junctions, warnings};
 use dfs_core::error::Error;
-use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, LogIndex, NodeId, ReplicaId};
+use dfs_core::types::{
+    ClusterIncarnation, FileId, GroupId, Inode, LogIndex, NodeId, ReplicaId, TxnId,
+};
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::schema::steps::RecoveryStep;
 use dfs_shard::txn::survey::{JunctionSurvey, MoveId, ShardSurvey};
@@ -202,11 +204,26 @@ fn an_export_is_salvaged_only_while_no_transaction_is_in_doubt() {
     assert_eq!(next_step(&survey, &ban()), Step::Done);
     let shard = first_shard(&mut survey);
     shard.exports = vec![(MoveId(5), "key".into())];
-    shard.in_doubt = vec![FIRST];
+    shard.in_doubt = [(TxnId(1), FIRST)].into();
     assert!(matches!(next_step(&survey, &ban()), Step::Wait(_)));
     first_shard(&mut survey).in_doubt.clear();
     let salvage = (FIRST, RecoveryStep::SalvageExport("key".into()));
     assert_eq!(next_step(&survey, &ban()), Step::Change(vec![salvage]));
+}
+
+#[test]
+fn a_recovery_waits_for_earlier_transactions_but_not_for_later_ones() {
+    let mut survey = survivors(&[1, 2, 3]);
+    replica(&mut survey, 1, FIRST).state = ReplicaState::Leader;
+    let mut awaited = AwaitedTxns::default();
+    for (txns, is_done) in [([1, 2], false), ([2, 3], false), ([3, 4], true)] {
+        first_shard(&mut survey).in_doubt = txns.map(|txn| (TxnId(txn), FIRST)).into();
+        assert_eq!(
+            awaited.last_step(&survey) == Step::Done,
+            is_done,
+            "{txns:?}"
+        );
+    }
 }
 
 #[test]

@@ -46,8 +46,8 @@ pub struct ShardSurvey {
     /// Where it believes to be attached. `None`: it is the shard of `/`, or is removed.
     pub link: Option<ParentLink>,
     pub junctions: Vec<JunctionSurvey>,
-    /// The other shard of each transaction that is not finished.
-    pub in_doubt: Vec<GroupId>,
+    /// The transactions that are not finished, each with its other shard.
+    pub in_doubt: BTreeMap<TxnId, GroupId>,
     /// The recent moves to another shard, each with the key of the entry's hidden row.
     pub exports: Vec<(MoveId, Bytes)>,
     /// Those of the requested moves that arrived in this shard.
@@ -81,7 +81,9 @@ pub fn survey(view: &dyn KeyspaceRead, moved: &BTreeSet<MoveId>) -> Result<Shard
         ids_end: header.next_ids.unwrap_or(header.ids).end,
         link: own_link(&mut WriteBatch::new(view)?)?.filter(|_| !is_removed),
         junctions: child_junctions(view)?,
-        in_doubt: unfinished.filter_map(|(_, row)| row.peer_shard()).collect(),
+        in_doubt: unfinished
+            .filter_map(|(txn, row)| Some((txn, row.peer_shard()?)))
+            .collect(),
         exports: exports(view, &header)?,
         imports: imports(view, &header, moved)?,
     })

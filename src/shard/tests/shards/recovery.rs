@@ -144,12 +144,15 @@ fn a_prepared_move_whose_decision_is_lost_goes_to_lost_and_found() {
     let id = set.op(mkdir("/d/e/f")).etag.id;
     let pending = set.prepare(vec![rename("/d/e/f", "/s/f", Never)], false);
     let target = pending.unwrap().request.cross_shard.participants[0];
-    assert_eq!(set.survey(target.shard).in_doubt, [FIRST]);
+    assert_eq!(
+        set.survey(target.shard).in_doubt,
+        [(target.txn, FIRST)].into()
+    );
     for _ in 0..2 {
         set.recover(target.shard, RecoveryStep::SalvageImports(target.txn));
     }
     set.run_maintenance(true);
-    assert_eq!(set.survey(target.shard).in_doubt, []);
+    assert_eq!(set.survey(target.shard).in_doubt, [].into());
     assert!(set.has(target.shard, &format!("/s/lost+found/inode-{id}")));
     assert!(!set.has(target.shard, "/s/f"));
 }
