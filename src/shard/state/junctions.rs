@@ -3,8 +3,8 @@
 //! A child stores its [`ParentLink`]: the names, owners, modes and policies of all its ancestors.
 //! An operation that may change any of these calls `before_change` first, and need know nothing
 //! else about shards. At the end of the request, `reattachments` compares each link with what it was
-//! at the start. The request commits only if exactly those shards are frozen for exactly that
-//! change.
+//! at the start and in between. The request commits only if exactly those shards are frozen for
+//! exactly that change.
 
 use crate::schema::cross_shard::{Blocker, Reattachment};
 use crate::schema::keys;

@@ -88,9 +88,17 @@ fn change_that_no_link_shows_freezes_nothing() {
         ..AttrChanges::default()
     };
     set.op_in(FIRST, set_attrs("/a", touch)).unwrap();
+}
+
+#[test]
+fn shard_that_is_renamed_away_and_back_must_be_frozen() {
+    let mut set = ShardSet::with(&[], &["/a/b"]);
     let there_and_back = vec![rename("/a", "/z", Never), rename("/z", "/a", Never)];
-    let request = set.client.request(there_and_back);
-    assert!(set.send(FIRST, &request).iter().all(Result::is_ok));
+    let request = set.client.request(there_and_back.clone());
+    assert!(set.send(FIRST, &request).iter().all(Result::is_err));
+    let pending = set.prepare(there_and_back, false).unwrap();
+    assert!(set.complete(&pending).iter().all(Result::is_ok));
+    set.check();
 }
 
 #[test]
