@@ -56,6 +56,9 @@ pub struct Args {
     /// `user_allow_other` in /etc/fuse.conf
     #[arg(long)]
     allow_other: bool,
+    /// Mount even if the local directory has entries, and hide them
+    #[arg(long)]
+    allow_non_empty: bool,
     /// Fail where a hard link would be a copy, as between two directories
     #[arg(long)]
     strict_links: bool,
@@ -134,6 +137,7 @@ fn mount_options(args: &Args, cx: &Context) -> Result<MountOptions> {
         strict: args.strict,
         write_behind: args.write_behind,
         allow_other: args.allow_other,
+        allow_non_empty: args.allow_non_empty,
         strict_links: args.strict_links,
         suid: args.allow_suid,
         dev: args.allow_dev,

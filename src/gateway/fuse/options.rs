@@ -18,6 +18,8 @@ pub struct MountOptions {
     pub write_behind: bool,
     /// All local users may use the mount, and the kernel checks each against modes and ACLs.
     pub allow_other: bool,
+    /// The mount point may have entries, which the mount hides.
+    pub allow_non_empty: bool,
     /// `link` and `rename` fail where a hard link would become a copy.
     pub strict_links: bool,
     /// Set-user-id and set-group-id bits take effect.
@@ -50,6 +52,7 @@ impl MountOptions {
             strict: false,
             write_behind: false,
             allow_other: false,
+            allow_non_empty: false,
             strict_links: false,
             suid: false,
             dev: false,

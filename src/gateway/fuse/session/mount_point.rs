@@ -29,7 +29,8 @@ impl MountPoint {
     ///
     /// # Errors
     /// `not_found` if the directory is missing; `exists` if a FUSE file system is mounted on it; `usage`
-    /// if it is no directory or contains the state or cache directory; `failed` or `denied` without FUSE.
+    /// if it is no directory or contains the state or cache directory; `not_empty` if the mount would hide
+    /// entries; `failed` or `denied` without FUSE.
     pub async fn prepare(env: &Env, path: &Path, options: &MountOptions) -> Result<MountPoint> {
         let given = path.to_owned();
         let options = options.clone();
@@ -38,6 +39,9 @@ impl MountPoint {
             let point = MountPoint(canonical(&given)?);
             point.make_free()?;
             point.check_directory(&options)?;
+            if !options.allow_non_empty {
+                point.check_empty()?;
+            }
             Ok(point)
         });
         let checked = tokio::time::timeout(CHECK_TIMEOUT, checks).await;
@@ -101,6 +105,29 @@ impl MountPoint {
             tracing::warn!("{path}: detached a mount whose process had died");
         }
         Ok(())
+    }
+
+    /// A program that writes there while nothing is mounted gets no error, and a mount would hide its files.
+    fn check_empty(&self) -> Result<()> {
+        // Mounting needs no permission to list the directory.
+        let first = self
+            .0
+            .read_dir()
+            .ok()
+            .and_then(|mut entries| entries.next()?.ok());
+        let Some(entry) = first else {
+            return Ok(());
+        };
+        let name = entry.file_name();
+        let why = format!(
+            "the mount point has local entries, such as {}",
+            name.display()
+        );
+        let hint =
+            "they are not in the cluster: move them away, or hide them with --allow-non-empty";
+        Err(Error::new(Code::NotEmpty, why)
+            .at(self.0.display())
+            .hint(hint))
     }
 
     fn check_directory(&self, options: &MountOptions) -> Result<()> {
