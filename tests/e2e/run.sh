@@ -9,7 +9,8 @@
 #
 # DFS names a dfs binary to use instead of a build (debug with --quick, otherwise release).
 # PYTHON_EXTENSION likewise names a libdfs_python.so.
-# MOUNT_FLAGS=--write-behind runs the mounts in that mode.
+# MOUNT_FLAGS=--write-behind runs the mounts in that mode, and MOUNT_PID_NAMESPACE=1 each in a
+# pid namespace of its own, as in a container.
 # FAIL_ON_SKIP=1 fails the run if a test is skipped, for example without root, FUSE or a browser.
 #
 # Example: tests/e2e/run.sh s3/test_programs.py -k restic

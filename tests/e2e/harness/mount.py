@@ -1,5 +1,6 @@
 """One `dfs mount` process. It keeps its mount point and its home directory across restarts."""
 
+import ctypes
 import functools
 import os
 import select
@@ -7,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from . import watchdog
@@ -14,6 +16,7 @@ from .node import TIMEOUT_SECONDS
 from .processes import credentials, memory_mib, run
 
 _IDENTITY = ".config/dfs/identity.dfs"
+_CLONE_NEWPID = 0x2000_0000
 
 
 def why_no_fuse():
@@ -48,6 +51,18 @@ def _public_copy(binary):
     return shutil.copy(binary, _public_directory() / "dfs")
 
 
+def _popen_in_pid_namespace(*args, **options):
+    """Starts a child in a pid namespace of its own. Only the thread that unshares is affected."""
+
+    def start():
+        if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWPID) != 0:
+            raise OSError(ctypes.get_errno(), "cannot create a pid namespace")
+        return subprocess.Popen(*args, **options)
+
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(start).result()
+
+
 class Mount:
     open = []  # The mounts that have not been closed.
 
@@ -58,6 +73,8 @@ class Mount:
         `uid` is the local user who runs the process. `path` is the mount point; by default a new one.
         """
         self.remote, self.uid = remote, uid
+        # As in a container, the kernel then tells the mount no caller's pid. It needs root.
+        self.has_pid_namespace = os.environ.get("MOUNT_PID_NAMESPACE") == "1"
         self.dir = _public_directory()
         self.home, self.log_file = self.dir / "home", self.dir / "mount.log"
         self.path = Path(path or self.dir / "mnt")
@@ -87,8 +104,9 @@ class Mount:
     def start(self):
         """Starts the process and waits for its `ready` line."""
         assert self.process is None, f"{self.path} is running"
+        popen = _popen_in_pid_namespace if self.has_pid_namespace else subprocess.Popen
         with self.log_file.open("ab") as log:
-            self.process = subprocess.Popen(
+            self.process = popen(
                 self.command,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,

@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -106,6 +107,38 @@ def test_a_mount_point_whose_process_does_not_respond_is_explained(new_mount, tm
     mount.process.send_signal(signal.SIGCONT)
     assert mount.stop() == 0
     assert not mount.is_mounted()
+
+
+def test_a_mount_hides_local_files_only_on_request(new_mount):
+    mount = new_mount(start=False)
+    (mount.path / "result").write_text("written while nothing was mounted")
+    assert "such as result" in fails(mount, 4)
+    mount.command.insert(-2, "--allow-non-empty")
+    mount.start()
+    assert os.listdir(mount.path) == []
+
+
+MAPPER = """
+import mmap, os, sys
+fd = os.open(sys.argv[1], os.O_RDWR)
+pages = mmap.mmap(fd, 0)
+pages[:3] = b"new"
+print(flush=True)
+input()
+pages[:3] = b"bad"
+"""
+
+
+def test_sigterm_commits_mapped_pages_and_accepts_no_later_change(new_mount, b):
+    mount = new_mount()
+    (mount.path / "file").write_bytes(b"old")
+    command = [sys.executable, "-c", MAPPER, mount.path / "file"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        program.stdout.readline()
+        assert mount.stop() == 0
+        program.communicate(b"\n")
+    assert (b / "file").read_bytes() == b"new"
+    assert program.returncode == -signal.SIGBUS
 
 
 def test_sigterm_unmounts_a_busy_mount_and_commits_its_open_files(new_mount, b):

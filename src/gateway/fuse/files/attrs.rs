@@ -196,7 +196,7 @@ impl Files {
         // A Deny of the change would also fail the content that is committed with it.
         let is_allowed = (ids.is_admin() || ids.is_owner(stat) && keeps_owner)
             && !self.inodes.is_under_policy(stat);
-        if view.creator != Some(caller.pid) || !is_allowed {
+        if !caller.is(view.creator) || !is_allowed {
             // Commit before granting access, so that new readers do not get the content that the
             // writes have replaced.
             let grants_access =

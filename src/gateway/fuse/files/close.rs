@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use dfs_client::ChunkCache;
 use dfs_client::Error;
 use fuser::Errno;
@@ -29,6 +30,10 @@ const PROC_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an unmount waits for the cluster at most. systemd kills a service after 90 s, and local
 /// copies take time too.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// How long it waits for the pages of mappings before that. They need the cluster only if the memory for
+/// written bytes is full, or a commit of their file is in flight.
+const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Files {
     /// Returns an empty table, and starts its background tasks.
@@ -178,6 +183,34 @@ impl Files {
             drop(content);
             sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Has the kernel write the changed pages of all mappings back, and drop them. A program that uses a
+    /// mapping afterwards needs a READ first.
+    ///
+    /// # Errors
+    /// If pages may be lost.
+    pub async fn write_back_mappings(&self) -> dfs_client::Result<()> {
+        let write_back = |inode| async move {
+            let dropped = self
+                .inodes
+                .notifier
+                .invalidate_pages(inode, 0, Bytes::new());
+            let is_written = timeout(WRITE_BACK_TIMEOUT, dropped).await == Ok(Ok(()));
+            (!is_written).then_some(inode)
+        };
+        let failed = join_all(self.mappable_inodes().into_iter().map(write_back)).await;
+        let mut result = Ok(());
+        for inode in failed.into_iter().flatten() {
+            let mut error =
+                Error::failed("cannot save what a mapping may have changed since its last msync");
+            if let Ok(path) = self.inodes.path(self.inodes.file_id(inode)) {
+                error = error.at(&path);
+            }
+            tracing::error!("{error}");
+            result = Err(error);
+        }
+        result
     }
 
     /// Commits all files and releases all locks. Saves elsewhere what cannot be committed.

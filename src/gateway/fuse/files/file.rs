@@ -14,6 +14,7 @@ use super::due::Activity;
 use super::owners::Owners;
 use crate::attr::Stat;
 use crate::inodes::{Held, is_in_snapshots};
+use crate::kernel::Pid;
 
 /// An open file under one node id, and so with one page cache in the kernel.
 pub(super) struct OpenFile {
@@ -95,7 +96,7 @@ pub(super) struct View {
     pub is_new: bool,
     /// The thread that has created the file with `O_EXCL` or `O_TRUNC`, as `tar` and `cp` do, until
     /// the first close or fsync. It expects no other writer.
-    pub creator: Option<u32>,
+    pub creator: Option<Pid>,
     /// Whether the kernel may have cached attributes from before the last ones that arrived.
     pub is_kernel_behind: bool,
     /// Whether bytes that bypassed the pages have extended the file since those were last refreshed.

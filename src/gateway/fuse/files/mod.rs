@@ -9,6 +9,7 @@
 //!
 //! - `attrs`: the attributes of open files, for the handlers in `namespace`
 //! - `open`: open and create; `close`: flush, fsync, release and the unmount
+//! - `unknown_caller`: opens from outside the mount's pid namespace
 //! - `timer`: commits files that stay open; `due`: when
 //! - `reclaim`: takes expired locks again; `removed`: files that another client has removed
 //! - `versioning`: carries open files over to a copy; rejects writers below a default retention
@@ -39,6 +40,7 @@ mod removed;
 mod retries;
 mod table;
 mod timer;
+mod unknown_caller;
 mod versioning;
 mod write_behind;
 

@@ -54,7 +54,7 @@ impl Files {
             // Without a cached name, that lookup was part of this system call.
             Attempt::LookedUp(newest) if !self.inodes.is_name_cached(id, self.clock()) => *newest,
             Attempt::First | Attempt::Late | Attempt::LookedUp(_) => {
-                let may_retry = !matches!(attempt, Attempt::Late) && caller.pid != 0;
+                let may_retry = !matches!(attempt, Attempt::Late);
                 let file = self
                     .join_by_name(caller, inode, &reserved, flags, may_retry)
                     .await?;
@@ -86,11 +86,13 @@ impl Files {
         let known_size = open_size.or_else(|| Some(self.inodes.cached(id)?.stat.size));
         let newest = self.open_by_name(caller, inode).await?;
         let stat = newest.stat.clone();
+        let arrived = newest.asked;
         self.check_access(&newest, flags).await?;
         // The kernel has checked the caller against attributes that may be a second old. And
         // `copy_file_range` and `sendfile` stop at its size without asking for a newer one. Only a
         // lookup replaces them before the open returns.
         let is_checked = self.is_surely_allowed(caller, &stat, flags);
+        let may_retry = may_retry && caller.pid.is_some();
         let needs_lookup =
             |size| may_retry && (!is_checked || known_size.is_some_and(|it| it < size));
         if open_size.is_none() && needs_lookup(stat.size) {
@@ -104,6 +106,14 @@ impl Files {
             return Err(Errno::ESTALE);
         }
         let size = file.view.lock().stat.size;
+        if caller.pid.is_none() {
+            if !is_checked {
+                Box::pin(self.ensure_kernel_has_checked(&file, &stat, arrived)).await?;
+            }
+            if known_size.is_some_and(|it| it < size.min(stat.size)) && !is_write_only(flags) {
+                Box::pin(self.raise_kernels_size(&file)).await?;
+            }
+        }
         if needs_lookup(size.min(stat.size)) {
             Err(self.retry(caller, inode, self.inodes.place(id), Some((stat, None))))
         } else {
@@ -291,7 +301,7 @@ impl Files {
             content.handle.allow_mappings();
         }
         // `cp`, `tar` and the like expect no other writer, and must not wait at each write.
-        let is_alone = truncates || file.view.lock().creator == Some(caller.pid);
+        let is_alone = truncates || caller.is(file.view.lock().creator);
         let opened_at = content.handle.etag().filter(|_| !content.handle.is_dirty());
         // A mapping may have filled a hole, which `SEEK_DATA` would skip. The kernel writes such pages
         // back when the open drops them.
@@ -328,6 +338,7 @@ impl Files {
             writes_through: self.inodes.options.strict && !is_alone,
             file,
             can_write,
+            can_map: access == libc::O_RDWR,
             role: self.inodes.role(),
             is_uncached,
             is_direct: is_uncached || flags.0 & libc::O_DIRECT != 0,
@@ -436,7 +447,7 @@ impl Files {
         mut flags: OpenFlags,
         is_new: bool,
     ) -> Result<(Entry, Opened)> {
-        let is_creator = is_new && caller.pid != 0 && flags.0 & (libc::O_EXCL | libc::O_TRUNC) != 0;
+        let is_creator = is_new && flags.0 & (libc::O_EXCL | libc::O_TRUNC) != 0;
         if is_new {
             flags.0 &= !libc::O_TRUNC;
         }
@@ -450,7 +461,7 @@ impl Files {
                 return Err(Errno::ESTALE);
             };
             file.view.lock().is_new = is_new;
-            file.view.lock().creator = is_creator.then_some(caller.pid);
+            file.view.lock().creator = caller.pid.filter(|_| is_creator);
             let opened = self.describe(caller, file.clone(), reserved, flags).await?;
             let view = file.view.lock();
             entry.attr = self.inodes.ids.file_attr(&view.stat);
@@ -464,6 +475,11 @@ impl Files {
         let opened = opened.await.inspect_err(|_| self.inodes.forget(inode, 1))?;
         Ok((entry, opened))
     }
+}
+
+/// Returns whether an open can read nothing of the present content.
+fn is_write_only(flags: OpenFlags) -> bool {
+    flags.0 & libc::O_ACCMODE == libc::O_WRONLY || flags.0 & libc::O_TRUNC != 0
 }
 
 /// Returns the rights that an open needs.

@@ -7,14 +7,16 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
+use crate::kernel::{Caller, Pid};
+
 /// Descriptors of one process that are examined. Shells and `dd` use the lowest ones.
 const DESCRIPTORS_MAX: usize = 256;
 
 /// Returns whether the process has a file with this inode number and name open for writing. Returns
 /// false if that cannot be found out. Sends no request to a FUSE file system, and may block while the
 /// process is in `execve`.
-pub(super) fn is_writing(pid: u32, inodes: [u64; 2], name: &str) -> bool {
-    is_writing_in(Path::new(&format!("/proc/{pid}")), inodes, name)
+pub(super) fn is_writing(pid: Option<Pid>, inodes: [u64; 2], name: &str) -> bool {
+    Caller::proc_dir(pid).is_some_and(|process| is_writing_in(&process, inodes, name))
 }
 
 fn is_writing_in(process: &Path, inodes: [u64; 2], name: &str) -> bool {

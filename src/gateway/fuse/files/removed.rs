@@ -54,7 +54,7 @@ impl Files {
             return false;
         };
         let may_be_by_name =
-            self.inodes.is_name_cached(id, started) && !self.is_opener(caller.pid, inode);
+            self.inodes.is_name_cached(id, started) && !self.is_opener(caller, inode);
         if may_be_by_name || !self.is_removed(&file).await {
             return false;
         }

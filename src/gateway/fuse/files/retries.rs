@@ -12,6 +12,7 @@ use dfs_client::types::{FileId, Name};
 use parking_lot::Mutex;
 
 use crate::attr::Stat;
+use crate::kernel::Pid;
 
 /// How long what the first attempt has found may be used.
 const FOUND_FOR: Duration = Duration::from_secs(1);
@@ -58,20 +59,19 @@ struct Retry {
     looked_up: Option<Box<Newest>>,
 }
 
-/// The expected retries, by thread id.
+/// The expected retries, by thread id. An unknown thread has none, so each of its attempts is the first.
 #[derive(Default)]
-pub(super) struct Retries(Mutex<HashMap<u32, Retry>>);
+pub(super) struct Retries(Mutex<HashMap<Option<Pid>, Retry>>);
 
 impl Retries {
     pub(super) fn expect(
         &self,
-        thread: u32,
+        thread: Option<Pid>,
         at: Duration,
         inode: u64,
         found: Option<FirstAttempt>,
     ) {
-        // The kernel gives 0 for all threads outside the mount's pid namespace.
-        if thread != 0 {
+        if thread.is_some() {
             self.0.lock().insert(
                 thread,
                 Retry {
@@ -86,14 +86,19 @@ impl Retries {
     }
 
     /// Records that the thread's first attempt has found its name free.
-    pub(super) fn note_free(&self, thread: u32, place: (FileId, Name)) {
+    pub(super) fn note_free(&self, thread: Option<Pid>, place: (FileId, Name)) {
         if let Some(retry) = self.0.lock().get_mut(&thread) {
             retry.free = Some(place);
         }
     }
 
     /// Returns whether the thread's first attempt has found this name free.
-    pub(super) fn was_free(&self, thread: u32, now: Duration, place: (FileId, &Name)) -> bool {
+    pub(super) fn was_free(
+        &self,
+        thread: Option<Pid>,
+        now: Duration,
+        place: (FileId, &Name),
+    ) -> bool {
         let retries = self.0.lock();
         let retry = retries.get(&thread).filter(|it| now < it.at + FOUND_FOR);
         let free = retry.and_then(|retry| retry.free.as_ref());
@@ -101,21 +106,32 @@ impl Retries {
     }
 
     /// Records what the thread's latest lookup has found under the name that was free.
-    pub(super) fn note_lookup(&self, thread: u32, newest: Option<Newest>) {
+    pub(super) fn note_lookup(&self, thread: Option<Pid>, newest: Option<Newest>) {
         if let Some(retry) = self.0.lock().get_mut(&thread) {
             retry.looked_up = newest.map(Box::new);
         }
     }
 
     /// Returns what the thread's first attempt has found under this name.
-    pub(super) fn peek(&self, thread: u32, now: Duration, place: (FileId, &Name)) -> Option<Stat> {
+    pub(super) fn peek(
+        &self,
+        thread: Option<Pid>,
+        now: Duration,
+        place: (FileId, &Name),
+    ) -> Option<Stat> {
         let retries = self.0.lock();
         let retry = retries.get(&thread).filter(|it| now < it.at + FOUND_FOR);
         let found = retry?.found.as_ref()?;
         ((found.place.0, &found.place.1) == place).then(|| found.stat.clone())
     }
 
-    pub(super) fn take(&self, thread: u32, now: Duration, inode: u64, id: FileId) -> Attempt {
+    pub(super) fn take(
+        &self,
+        thread: Option<Pid>,
+        now: Duration,
+        inode: u64,
+        id: FileId,
+    ) -> Attempt {
         let Some(retry) = self.0.lock().remove(&thread) else {
             return Attempt::First;
         };

@@ -1,6 +1,6 @@
 //! The open files and descriptors of a mount.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,6 +19,7 @@ use super::retries::Retries;
 use crate::attr::Stat;
 use crate::errno::Result;
 use crate::inodes::Inodes;
+use crate::kernel::{Caller, Pid};
 
 /// Closed files whose cached pages can be used again, at about 60 bytes each.
 const CACHED_FILES_MAX: usize = 100_000;
@@ -67,6 +68,8 @@ pub(super) struct Use {
 pub(super) struct Descriptor {
     pub file: Arc<OpenFile>,
     pub can_write: bool,
+    /// Whether a program can change the file through a mapping of it.
+    pub can_map: bool,
     /// That of its opener. A commit is made in the role of the descriptor that has written last.
     pub role: RequestedRole,
     /// Whether the mount has made it bypass the page cache, which no `fcntl` can undo.
@@ -78,7 +81,7 @@ pub(super) struct Descriptor {
     /// The directory and the name that the file had at the open.
     pub place: Option<(FileId, Name)>,
     /// The thread that has opened it.
-    pub opener: u32,
+    pub opener: Option<Pid>,
     /// The version at the open; `None` if the file had uncommitted changes.
     pub opened_at: Option<ETag>,
     /// The descriptor is stale unless this equals [`View::epoch`]. Changed under the view's lock.
@@ -232,10 +235,17 @@ impl Files {
         self.descriptors.lock().remove(&number).ok_or(Errno::EBADF)
     }
 
-    /// Returns whether this thread has opened one of the inode's descriptors.
-    pub(super) fn is_opener(&self, thread: u32, inode: u64) -> bool {
+    /// Returns whether the caller has opened one of the inode's descriptors.
+    pub(super) fn is_opener(&self, caller: &Caller, inode: u64) -> bool {
         let descriptors = self.descriptors.lock();
-        (descriptors.values()).any(|it| it.opener == thread && it.file.inode == inode)
+        (descriptors.values()).any(|it| caller.is(it.opener) && it.file.inode == inode)
+    }
+
+    /// Returns the node ids of the files that may have a writable mapping.
+    pub(super) fn mappable_inodes(&self) -> BTreeSet<u64> {
+        let descriptors = self.descriptors.lock();
+        let mappable = descriptors.values().filter(|it| it.can_map);
+        mappable.map(|it| it.file.inode).collect()
     }
 
     /// Returns whether any descriptor can write the file.

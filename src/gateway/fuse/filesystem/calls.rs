@@ -5,7 +5,7 @@
 
 use super::metrics::METRICS_NAME;
 use super::replies::{Entries, Reply, ReplyEntries, ReplyOpenDir, ReplySized};
-use super::requests::Abandon::{self, Never, OnExit, OnStop};
+use super::requests::Abandon::{self, AfterWriteBack, Never, OnExit, OnStop};
 use super::requests::Requests;
 use crate::kernel::{Lock, SetAttr};
 use bytes::Bytes;
@@ -306,7 +306,9 @@ impl fuser::Filesystem for Filesystem {
         write_flags: WriteFlags, flags: OpenFlags, _: Option<LockOwner>, reply: ReplyWrite,
     ) {
         let data = Bytes::copy_from_slice(data);
-        self.0.serve("write", req, OnExit, reply, |fs, c| async move {
+        let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let abandon = if is_mapped { AfterWriteBack } else { OnExit };
+        self.0.serve("write", req, abandon, reply, |fs, c| async move {
             fs.files.write(&c, fh.0, offset, data, write_flags, flags).await
         });
     }

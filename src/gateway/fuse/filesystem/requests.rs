@@ -28,6 +28,12 @@ use tracing::Instrument;
 /// signal. A healthy cluster answers before the first look, and then the call succeeds.
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long an interrupted caller waits if its signals are unknown. It outlasts a change of leader, during
+/// which a SIGCHLD must not fail a call. Without a limit, the caller could not be killed.
+const UNKNOWN_SIGNAL_WAIT: Duration = Duration::from_secs(10);
+/// The same for a change of content, whose failure few programs survive.
+const UNKNOWN_SIGNAL_WRITE_WAIT: Duration = Duration::from_secs(30);
+
 /// When a caller gets EINTR while the handler still runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Abandon {
@@ -38,6 +44,8 @@ pub enum Abandon {
     OnExit,
     /// Never: no caller waits, or the handler must not grant a lock after EINTR.
     Never,
+    /// Never, and it is still served during an unmount: it writes the pages of a mapping back.
+    AfterWriteBack,
 }
 
 /// The requests of one session.
@@ -85,7 +93,9 @@ impl Requests {
     ) where
         F: Future<Output = Result<R::Value, Errno>> + Send + 'static,
     {
-        if self.is_closed.load(Ordering::SeqCst) {
+        if self.is_closed.load(Ordering::SeqCst)
+            && (abandon != Abandon::AfterWriteBack || self.abandon_all.is_cancelled())
+        {
             return reply.send(Err(Errno::ENOTCONN));
         }
         // Only an idmapped mount has no ids, and that is not negotiated.
@@ -131,7 +141,7 @@ impl Requests {
             result = &mut handler => {
                 return send(&self.metrics, result.map_err(|errno| self.explain(errno)));
             }
-            () = gives_up(caller, abandon) => Errno::EINTR,
+            errno = gives_up(caller, abandon) => errno,
         };
         caller.abandon();
         send(&self.metrics, Err(errno));
@@ -157,8 +167,8 @@ impl Requests {
         }
     }
 
-    /// Fails all further requests and all lock waits with ENOTCONN, as the kernel does once this process
-    /// has exited.
+    /// Fails all lock waits, and all further requests but write-back, with ENOTCONN, as the kernel does
+    /// once this process has exited.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
         for (caller, abandon) in self.waiting.lock().values() {
@@ -179,28 +189,34 @@ impl Requests {
         }
     }
 
-    /// Fails the requests that still wait with ENOTCONN.
+    /// Fails the requests that still wait, and further write-back, with ENOTCONN.
     pub fn abandon_all(&self) {
         self.abandon_all.cancel();
     }
 }
 
-/// Completes when the caller should get EINTR.
-async fn gives_up(caller: &Caller, abandon: Abandon) {
-    let enough = match abandon {
-        Abandon::OnStop => Demand::Stop,
-        Abandon::OnExit => Demand::Exit,
-        Abandon::Never => return std::future::pending().await,
+/// Completes when the caller should stop waiting, with the error that it gets.
+async fn gives_up(caller: &Caller, abandon: Abandon) -> Errno {
+    let (enough, wait_if_unknown, errno_if_unknown) = match abandon {
+        Abandon::OnStop => (Demand::Stop, UNKNOWN_SIGNAL_WAIT, Errno::EINTR),
+        // The caller may live on, and must not repeat a write that can still take effect.
+        Abandon::OnExit => (Demand::Exit, UNKNOWN_SIGNAL_WRITE_WAIT, Errno::EIO),
+        Abandon::Never | Abandon::AfterWriteBack => return std::future::pending().await,
     };
     caller.interrupted().await;
     loop {
         tokio::time::sleep(SIGNAL_CHECK_INTERVAL).await;
         // Read bytes, because the thread's name need not be UTF-8.
-        let status = std::fs::read(format!("/proc/{}/status", caller.pid)).unwrap_or_default();
-        if demand(&String::from_utf8_lossy(&status)) >= enough {
-            return;
+        let status =
+            Caller::proc_dir(caller.pid).and_then(|it| std::fs::read(it.join("status")).ok());
+        match status.and_then(|status| demand(&String::from_utf8_lossy(&status))) {
+            Some(demand) if demand >= enough => return Errno::EINTR,
+            Some(_) => {}
+            None => break,
         }
     }
+    tokio::time::sleep(wait_if_unknown).await;
+    errno_if_unknown
 }
 
 /// Ends the process if a handler panics on a session thread, as `Spawn` does for a task.

@@ -36,9 +36,8 @@ const fn mask(signals: &[i32]) -> u64 {
     }
 }
 
-/// Returns what an interrupted thread with this status asks for. A status that could not be read is
-/// empty, and counts as [`Demand::Stop`], so that Ctrl-C still works.
-pub fn demand(status: &str) -> Demand {
+/// Returns what an interrupted thread with this status asks for; `None` if the status does not tell.
+pub fn demand(status: &str) -> Option<Demand> {
     let field = |name: &str| dfs_client::procfs::number(status, name, 16);
     let fields = ["SigPnd:", "ShdPnd:", "SigBlk:", "SigIgn:", "SigCgt:"].map(field);
     let [
@@ -49,16 +48,16 @@ pub fn demand(status: &str) -> Demand {
         Some(caught),
     ] = fields
     else {
-        return Demand::Stop;
+        return None;
     };
     let pending = (own | shared) & !blocked & !ignored;
-    if pending & !caught & !NOT_FATAL != 0 {
+    Some(if pending & !caught & !NOT_FATAL != 0 {
         Demand::Exit
     } else if pending & ASK_TO_STOP != 0 {
         Demand::Stop
     } else {
         Demand::None
-    }
+    })
 }
 
 #[cfg(test)]
@@ -75,7 +74,7 @@ mod tests {
             ))
         };
         assert_eq!(status(pending, 0), status(0, pending));
-        status(pending, 0)
+        status(pending, 0).unwrap()
     }
 
     #[test]
@@ -92,6 +91,6 @@ mod tests {
         assert_eq!(of(&[SIGINT], &[], &[]), Demand::Exit);
         assert_eq!(of(&[SIGALRM], &[], &[]), Demand::Exit);
         assert_eq!(of(&[SIGINT, SIGKILL], &[], &[SIGINT]), Demand::Exit);
-        assert_eq!(demand(""), Demand::Stop);
+        assert_eq!(demand(""), None);
     }
 }

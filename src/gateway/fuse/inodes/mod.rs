@@ -12,6 +12,7 @@
 //! | `table` | the parent and name of each inode, lookup counts, aliases |
 //! | `snapshots` | local file ids for everything below `.snap` |
 //! | `cache`, `listings` | attributes and listings, with the times at which they were true |
+//! | `shown` | the permissions against which the kernel checks callers |
 //! | `recent` | a map that keeps its latest insertions |
 
 mod access;
@@ -21,6 +22,7 @@ mod links;
 mod listings;
 mod paths;
 mod recent;
+mod shown;
 mod snapshots;
 mod state;
 mod table;

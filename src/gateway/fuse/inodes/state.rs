@@ -3,6 +3,7 @@
 use super::cache::{Cache, Known, LookedUp, MAX_AGE};
 use super::listings::{Listed, Page};
 use super::recent::Recent;
+use super::shown::ShownPermissions;
 use super::snapshots::{LocalIds, is_in_snapshots};
 use super::table::{Place, Table};
 use crate::attr::{Ids, Stat};
@@ -40,6 +41,7 @@ pub struct Inodes {
     /// while the cluster is asked where a file has gone.
     pub(super) renames: RwLock<()>,
     pub(super) prefetches: Arc<Semaphore>,
+    shown: Mutex<ShownPermissions>,
 }
 
 pub(super) struct State {
@@ -114,6 +116,7 @@ impl Inodes {
             state: Mutex::new(state),
             renames: RwLock::new(()),
             prefetches: Arc::new(Semaphore::new(PREFETCHES_MAX)),
+            shown: Mutex::new(ShownPermissions::new()),
         }
     }
 
@@ -213,8 +216,17 @@ impl Inodes {
 
     // --- replies ---
 
+    /// See [`ShownPermissions::show`].
+    pub fn show_permissions(&self, stat: &Stat) -> Duration {
+        if !self.ids.kernel_checks {
+            return Duration::ZERO;
+        }
+        self.shown.lock().show(stat, self.start())
+    }
+
     /// Returns the reply to a GETATTR or SETATTR. `st_ino` is the file id, whatever the node id.
     pub fn attr(&self, known: &Known) -> Attr {
+        self.show_permissions(&known.stat);
         let attr = self.ids.file_attr(&known.stat);
         let ttl = known.ttl;
         Attr { attr, ttl }
@@ -230,6 +242,7 @@ impl Inodes {
     /// Returns the reply to a lookup, and counts it.
     pub fn found_entry(&self, dir: FileId, name: &Name, found: &LookedUp) -> Entry {
         let id = found.known.stat.id;
+        self.show_permissions(&found.known.stat);
         let mut entry = self.uncounted_entry(found);
         let (inode, previous) = self.locked(|state, now| {
             state.cache.told(dir, name, Some(id), now + entry.entry_ttl);

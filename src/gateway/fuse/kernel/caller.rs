@@ -1,7 +1,9 @@
 //! The thread that waits for a request.
 
-use std::sync::Arc;
+use std::num::NonZeroU32;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use fuser::Errno;
 use tokio_util::sync::CancellationToken;
@@ -10,6 +12,9 @@ tokio::task_local! {
     static CURRENT: Caller;
 }
 
+/// The id of a thread in the mount's pid namespace.
+pub type Pid = NonZeroU32;
+
 /// The thread that made a request. Clones share its interrupt.
 #[derive(Clone, Debug)]
 pub struct Caller {
@@ -17,8 +22,8 @@ pub struct Caller {
     pub uid: u32,
     /// The local group likewise. The kernel does not send the supplementary groups.
     pub gid: u32,
-    /// The id of the thread. 0: the kernel itself, or a thread outside the mount's pid namespace.
-    pub pid: u32,
+    /// The id of the thread. `None`: the kernel itself, or any thread outside the mount's pid namespace.
+    pub pid: Option<Pid>,
     /// Known only in a request that creates an entry.
     pub umask: u16,
     interrupt: CancellationToken,
@@ -30,7 +35,7 @@ impl Caller {
         Caller {
             uid,
             gid,
-            pid,
+            pid: Pid::new(pid),
             umask: 0,
             interrupt: CancellationToken::new(),
             is_abandoned: Arc::default(),
@@ -41,6 +46,22 @@ impl Caller {
     pub fn with_umask(self, umask: u32) -> Caller {
         let umask = umask as u16;
         Caller { umask, ..self }
+    }
+
+    /// Returns whether the caller is known to be this thread. Unknown threads are never the same.
+    pub fn is(&self, thread: Option<Pid>) -> bool {
+        self.pid.is_some() && self.pid == thread
+    }
+
+    /// Returns the thread's directory in `/proc`, if it has one there.
+    pub fn proc_dir(pid: Option<Pid>) -> Option<PathBuf> {
+        // A `/proc` of another pid namespace has other processes under the same numbers.
+        static IS_OWN_PROC: LazyLock<bool> = LazyLock::new(|| {
+            let own = PathBuf::from(std::process::id().to_string());
+            std::fs::read_link("/proc/self").is_ok_and(|shown| shown == own)
+        });
+        let pid = pid.filter(|_| *IS_OWN_PROC)?;
+        Some(format!("/proc/{pid}").into())
     }
 
     /// Runs the handler of this caller's request.

@@ -5,6 +5,6 @@ mod caller;
 mod messages;
 mod notifier;
 
-pub use caller::Caller;
+pub use caller::{Caller, Pid};
 pub use messages::{Attr, Entry, Lock, Opened, SetAttr, Statfs};
 pub use notifier::Notifier;

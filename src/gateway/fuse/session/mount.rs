@@ -131,8 +131,10 @@ impl Mount {
         requests.close();
         let commit = async {
             let _ = timeout(CALLS_TIMEOUT, requests.all_ended()).await;
+            let files = &requests.handlers().files;
+            let written = files.write_back_mappings().await;
             requests.abandon_all();
-            Box::pin(requests.handlers().files.close_all()).await
+            Box::pin(files.close_all()).await.and(written)
         };
         let committed = tokio::select! {
             committed = commit => committed,

@@ -1,0 +1,51 @@
+//! Opens by a thread outside the mount's pid namespace, as when the mount runs in a container.
+//!
+//! An open that the kernel has prepared with outdated attributes usually gets ESTALE, and its second
+//! attempt is recognized by the thread's id. Without one, the two attempts must be judged alike.
+
+use std::time::Duration;
+
+use fuser::Errno;
+use tokio::time::sleep;
+
+use super::file::OpenFile;
+use super::table::Files;
+use crate::attr::Stat;
+use crate::errno::{self, Result};
+
+impl Files {
+    /// Fails with ESTALE if the kernel may have checked an open that `arrived` then against other
+    /// permissions than those in `newest`. It waits first, so that the second attempt passes unless they
+    /// change again.
+    pub(super) async fn ensure_kernel_has_checked(
+        &self,
+        file: &OpenFile,
+        newest: &Stat,
+        arrived: Duration,
+    ) -> Result<()> {
+        let settled = self.inodes.show_permissions(newest);
+        if settled <= arrived {
+            return Ok(());
+        }
+        self.inodes.notifier.invalidate_attrs(file.inode);
+        sleep(settled.saturating_sub(self.clock())).await;
+        Err(Errno::ESTALE)
+    }
+
+    /// Tells the kernel that the file has grown. `copy_file_range` and `sendfile` would stop at the
+    /// size that it knows.
+    pub(super) async fn raise_kernels_size(&self, file: &OpenFile) -> Result<()> {
+        let content = file.content.lock().await;
+        let end = content.handle.size().saturating_sub(1);
+        let last = content.handle.slice(end, 1);
+        drop(content);
+        match self.bounded(last.read()).await {
+            Ok(tail) => (self.inodes.notifier.invalidate_pages(file.inode, end, tail)).await,
+            // The rest may be intact. The kernel's lookup then gets the size that this open has cached.
+            Err(error) => {
+                errno::report("open", &error);
+                Err(Errno::ESTALE)
+            }
+        }
+    }
+}
