@@ -2,10 +2,12 @@
 
 import errno
 import os
+import subprocess
+import sys
 
 import pytest
 
-from e2e.harness import MIB
+from e2e.harness import MIB, as_user, until
 
 
 def errno_of(call, *args):
@@ -20,11 +22,82 @@ def test_a_full_quota_gives_edquot_until_something_is_removed(cluster, remote, n
     (top / "a").write_bytes(b"a" * MIB)
     with open(top / "b", "wb", buffering=0) as file:
         assert errno_of((top / "c").mkdir) == errno.EDQUOT
-        file.write(b"b")
-        assert errno_of(os.fsync, file) == errno.EDQUOT
+        assert errno_of(file.write, b"b") == errno.EDQUOT
+        assert errno_of(file.truncate, 1) == errno.EDQUOT
         (top / "a").unlink()
+        file.write(b"b")
     assert cluster.dfs("cat", f"{remote}/b").stdout == b"b"
     assert errno_of((top / "c").write_bytes, b"c" * MIB) == errno.EDQUOT
+
+
+def test_the_open_files_below_a_quota_share_its_room(cluster, remote, new_mount):
+    cluster.dfs("quota", "set", remote, "--bytes", "10")
+    cluster.dfs("mkdir", f"{remote}/d")
+    top = new_mount().path
+    with open(top / "a", "wb", buffering=0) as first, open(top / "d/b", "wb", buffering=0) as second:
+        first.write(b"123456")
+        assert errno_of(second.write, b"12345") == errno.EDQUOT
+        second.write(b"1234")
+        assert errno_of(first.write, b"7") == errno.EDQUOT
+        os.pwrite(first.fileno(), b"abc", 0)
+    assert cluster.dfs("cat", f"{remote}/a").stdout == b"abc456"
+    assert cluster.dfs("cat", f"{remote}/d/b").stdout == b"1234"
+
+
+def test_a_save_that_is_refused_leaves_the_old_content(cluster, remote, new_mount):
+    cluster.dfs("quota", "set", remote, "--bytes", "10")
+    mount = new_mount()
+    (mount.path / "a").write_bytes(b"old")
+    assert errno_of((mount.path / "a").write_bytes, b"n" * 11) == errno.EDQUOT
+    until(lambda: (mount.path / "a").read_bytes() == b"old", "the mount has released the file")
+    assert cluster.dfs("cat", f"{remote}/a").stdout == b"old"
+    assert mount.metric("dfs_mount_conflict_copies_total") == 0
+    (mount.path / "a").write_bytes(b"n" * 10)
+
+
+@pytest.mark.root
+def test_the_quota_of_one_user_of_a_shared_mount_stops_no_other(new_cluster, new_mount):
+    cluster = new_cluster(nodes=1)
+    cluster.dfs("user", "add", "ann", "--uid", "4000")
+    cluster.dfs("quota", "set", "--user", "ann", "--bytes", "1MiB")
+    top = new_mount("--allow-other", "--dirty-size", "8MiB", cluster=cluster).path
+    top.chmod(0o777)
+    with open(top / "video", "wb", buffering=0) as video:
+        os.fchown(video.fileno(), 4000, 4000)
+        video.write(b"v" * MIB)
+        assert errno_of(video.write, b"v") == errno.EDQUOT
+        as_user(4001, (top / "notes").write_bytes, b"n" * 16 * MIB)
+    assert [cluster.json("stat", name)["size"] for name in ["/video", "/notes"]] == [MIB, 16 * MIB]
+
+
+# A process of its own, because each child of the test would close the descriptor, which commits.
+APPENDER = """
+import os, sys
+fd = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND)
+os.write(fd, sys.argv[2].encode())
+print(flush=True)
+input()
+try:
+    os.close(fd)
+except OSError as error:
+    sys.exit(error.errno)
+"""
+
+
+def test_bytes_that_lose_a_race_for_a_quota_get_a_copy_each(cluster, remote, new_mount):
+    mount = new_mount()
+    (mount.path / "log").touch()
+    for count, line in enumerate([b"one", b"two", b"three"], 1):
+        cluster.dfs("quota", "set", remote, "--bytes", "1MiB")
+        command = [sys.executable, "-c", APPENDER, mount.path / "log", line]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+            writer.stdout.readline()
+            cluster.dfs("quota", "set", remote, "--bytes", "0")
+            writer.communicate(b"\n")
+        assert writer.returncode == errno.EDQUOT
+        until(lambda count=count: mount.log().count("saved the content on this") == count, "it is saved")
+    copies = mount.home.glob(".local/state/dfs/conflicts/*")
+    assert sorted(it.read_bytes() for it in copies) == [b"one", b"three", b"two"]
 
 
 def test_writes_beyond_the_quota_fail_before_the_file_is_closed(cluster, remote, new_mount):

@@ -66,8 +66,18 @@ impl Files {
     ) -> Result<()> {
         self.reclaim(file, content).await?;
         let home = file.view.lock().home;
+        // A save whose first write was refused must not leave an empty file.
+        if let Some(errno) = content.refusal
+            && home == Home::File
+            && content.handle.is_only_replaced()
+        {
+            content.is_unsaved = false;
+            self.inodes.changed(file.id.get(), None);
+            return Err(errno);
+        }
         let error = match home {
             Home::File if content.handle.is_dirty() => {
+                file.view.lock().growth = 0;
                 let mut sent = Box::pin(self.send(file, content, on_conflict)).await;
                 // A lease may have expired while the commit waited for the cluster.
                 if sent
@@ -77,6 +87,7 @@ impl Files {
                     self.reclaim(file, content).await?;
                     sent = Box::pin(self.send(file, content, on_conflict)).await;
                 }
+                file.view.lock().growth = content.growth(content.handle.size());
                 match sent {
                     Ok(()) => return Ok(()),
                     Err(error) if on_conflict == OnConflict::Wait && is_outdated(&error) => {
@@ -111,6 +122,7 @@ impl Files {
             return Ok(());
         }
         self.inodes.changed(file.id.get(), None);
+        self.room.note_failure(&error);
         if is_transient(&error) || error.code == Code::NoSpace {
             file.view.lock().dirty_since = Some(self.clock());
             return Err(errno::report("commit", &error));

@@ -79,7 +79,7 @@ impl Files {
             Ok(()) => Ok(()),
             Err(error) => {
                 tracing::warn!(%error, "cannot store a conflict copy in the cluster");
-                Box::pin(self.save_locally(file, content)).await
+                Box::pin(self.save_locally(content)).await
             }
         };
         match &saved {
@@ -156,7 +156,7 @@ impl Files {
         copy_name(name, &host, self.inodes.now().seconds(), number, bytes_max)
     }
 
-    async fn save_locally(&self, file: &OpenFile, content: &mut Content) -> Result<()> {
+    async fn save_locally(&self, content: &mut Content) -> Result<()> {
         let path = content.handle.path().clone();
         let Some(dir) = &self.inodes.options.state_dir else {
             let error = Error::failed("there is no local state directory");
@@ -164,9 +164,9 @@ impl Files {
         };
         let copy = content.local_copy.get_or_insert_with(|| {
             self.inodes.counters.local_copies.inc();
-            // Files of the same name in other directories have other node ids.
+            // Neither the second nor the node id tells the copies of one file apart.
             let name = self.name_of_copy(&path, 1, NAME_BYTES_MAX - 32);
-            let name = format!("{name}-{}", file.inode);
+            let name = format!("{name}-{:016x}", self.inodes.env.rng.u64());
             dir.join("conflicts").join(names::to_local(&name))
         });
         let copy = copy.clone();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dfs_client::types::{FileId, Timestamp};
 use dfs_client::{AttrChanges, FileHandle, LockToken};
+use fuser::Errno;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -59,6 +60,8 @@ pub(super) struct Content {
     pub is_unsaved: bool,
     /// Whether the next commit starts a new generation.
     pub is_replacing: bool,
+    /// Why the last change was refused, if that was for lack of room.
+    pub refusal: Option<Errno>,
     /// The offset of the first uncommitted append.
     pub appended_from: Option<u64>,
     /// The leases under which the unsaved bytes were written. They outlast the locks.
@@ -108,6 +111,8 @@ pub(super) struct View {
     /// When the oldest uncommitted change was made, or the last commit failed.
     pub dirty_since: Option<Duration>,
     pub activity: Activity,
+    /// [`Content::growth`], unless a commit is in flight, whose bytes a quota's usage may include.
+    pub growth: u64,
     pub descriptors: usize,
     /// Descriptors that use the page cache.
     pub cached_descriptors: usize,
@@ -129,6 +134,7 @@ impl Content {
             handle,
             is_unsaved: false,
             is_replacing: false,
+            refusal: None,
             appended_from: None,
             tokens: Vec::new(),
             is_on_copy: false,
@@ -137,7 +143,13 @@ impl Content {
         }
     }
 
+    /// Returns by how much a content of this size exceeds the committed version.
+    pub(super) fn growth(&self, size: u64) -> u64 {
+        size.saturating_sub(self.handle.info().map_or(0, |it| it.size))
+    }
+
     pub(super) fn mark_committed(&mut self) {
+        self.refusal = None;
         self.is_unsaved = false;
         self.is_replacing = false;
         self.appended_from = None;
@@ -164,6 +176,7 @@ impl View {
             outdated_at: Duration::ZERO,
             dirty_since: None,
             activity: Activity::default(),
+            growth: 0,
             descriptors: 0,
             cached_descriptors: 0,
             stale_descriptors: 0,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use dfs_client::FileSlice;
+use dfs_client::{Code, FileSlice};
 use fuser::{Errno, OpenFlags, WriteFlags};
 use tokio::sync::MutexGuard;
 
@@ -24,6 +24,23 @@ pub(super) enum ContentChange<'a> {
     Resize(u64),
     /// Empties the file and starts a new generation, as `O_TRUNC` does.
     Replace,
+}
+
+impl ContentChange<'_> {
+    /// Returns the size of the file afterwards, given the one before, and the bytes to be stored. `None`
+    /// if it is never refused: it frees space, or its program could not be told and would lose the pages.
+    fn demand(&self, size: u64) -> Option<(u64, u64)> {
+        let ending = |offset: u64, len: u64| size.max(offset.saturating_add(len));
+        Some(match self {
+            ContentChange::Write(at, data) => (ending(*at, data.len() as u64), data.len() as u64),
+            ContentChange::Append(data) => (ending(size, data.len() as u64), data.len() as u64),
+            ContentChange::Copy(at, slice) => (ending(*at, slice.len()), 0),
+            ContentChange::Resize(new) => (*new, 0),
+            ContentChange::Pages(..) | ContentChange::PunchHole(_) | ContentChange::Replace => {
+                return None;
+            }
+        })
+    }
 }
 
 impl Files {
@@ -235,6 +252,10 @@ impl Files {
         change: ContentChange<'_>,
     ) -> Result<()> {
         let size = content.handle.size();
+        if let Some((new_size, new_bytes)) = change.demand(size) {
+            let admitted = self.admit(file, content.growth(new_size), new_bytes).await;
+            admitted.inspect_err(|errno| content.refusal = Some(*errno))?;
+        }
         let handle = &mut content.handle;
         let is_void = match change {
             ContentChange::Resize(new) => new == size,
@@ -265,7 +286,13 @@ impl Files {
                 ContentChange::Replace => handle.replace().await,
             }
         });
-        (changed.await).map_err(|error| errno::report("write", &error))?;
+        if let Err(error) = changed.await {
+            self.room.note_failure(&error);
+            let errno = errno::report("write", &error);
+            content.refusal = (error.code == Code::NoSpace).then_some(errno);
+            return Err(errno);
+        }
+        content.refusal = None;
         if !is_void {
             content.is_unsaved = true;
             content.is_replacing |= replaces;
@@ -276,7 +303,9 @@ impl Files {
         if stamps {
             self.stage(file, content, modified_at(self.inodes.now()));
         }
-        let activity = &mut file.view.lock().activity;
+        let mut view = file.view.lock();
+        view.growth = content.growth(content.handle.size());
+        let activity = &mut view.activity;
         activity.written_bytes = activity.written_bytes.saturating_add(written_bytes);
         activity.changed_at = self.clock();
         activity.is_replaced = content.is_replacing;

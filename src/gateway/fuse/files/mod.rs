@@ -14,6 +14,7 @@
 //! - `reclaim`: takes expired locks again; `removed`: files that another client has removed
 //! - `versioning`: carries open files over to a copy; rejects writers below a default retention
 //! - `io`: reads and changes of content; `locks`: `fcntl` and `flock`
+//! - `room`: refuses a change that is known not to fit
 //! - `follow`: moves an open file to newer versions; `pages`: keeps the kernel's pages in step
 //! - `write_behind`: makes the queue durable, or saves its contents
 //! - `commit`: makes the changes a version; `conflict`: saves them if that is impossible
@@ -38,6 +39,7 @@ mod ranges;
 mod reclaim;
 mod removed;
 mod retries;
+mod room;
 mod table;
 mod timer;
 mod unknown_caller;

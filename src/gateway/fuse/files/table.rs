@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::due::Activity;
 use super::file::{Content, Home, OpenFile, SharedId, View};
 use super::retries::Retries;
+use super::room::Room;
 use crate::attr::Stat;
 use crate::errno::Result;
 use crate::inodes::Inodes;
@@ -32,6 +33,7 @@ pub struct Files {
     pub(super) inodes: Arc<Inodes>,
     pub(super) handle_options: HandleOptions,
     pub(super) retries: Retries,
+    pub(super) room: Room,
     /// For a node id, the version that all its pages in the kernel belong to.
     pub(super) cached_pages: quick_cache::sync::Cache<u64, ETag>,
     /// For a directory, when it was last found to have no default retention.
@@ -101,6 +103,7 @@ impl Files {
             inodes,
             handle_options,
             retries: Retries::default(),
+            room: Room::new(),
             cached_pages: quick_cache::sync::Cache::new(CACHED_FILES_MAX),
             writable_dirs: quick_cache::sync::Cache::new(WRITABLE_DIRS_MAX),
             given_up: CancellationToken::new(),

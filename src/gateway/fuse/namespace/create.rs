@@ -173,6 +173,9 @@ impl Namespace {
             self.inodes.expire_name(dir, name);
             errno::report(call, &error)
         })?;
+        if stat.kind == Kind::Dir {
+            self.files.note_new_dir(dir, stat.id);
+        }
         let known = self.inodes.created(dir, name, stat, is_exact);
         Ok(self.inodes.entry(dir, name, &known))
     }
