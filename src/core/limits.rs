@@ -143,9 +143,11 @@ pub const PARITY_FRAGMENTS_MAX: u8 = REPLICAS_MAX - 1;
 pub const FRAGMENT_BYTES_MIN: u64 = 512 * KIB;
 /// Smallest chunk size that a policy may set. Below it the references would outweigh the data.
 pub const CHUNK_BYTES_MIN: u64 = 4 * KIB;
-/// The unit in which part of a chunk is verified. An extent starts at a multiple of this in its
-/// chunk, and ends at one or at the end of the chunk.
+/// The unit in which a node verifies part of a chunk: it stores a chaining value for each such group.
 pub const GROUP_BYTES: u64 = 64 * KIB;
+/// An extent or a read starts at a multiple of this in its chunk, and ends at one or at the end of the
+/// chunk. It is the size of a memory page and of most file system blocks.
+pub const RANGE_ALIGN_BYTES: u64 = 4 * KIB;
 /// Extents in one page (about 12 KiB). An edit rewrites the pages that it touches.
 pub const PAGE_EXTENTS_MAX: usize = 256;
 /// Pages of one file version: 2^16 full pages of 16 MiB chunks are 256 TiB.

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use std::ops::Range;
 
 /// Returns the outboard of a valid range. `value_of` returns the chaining value of the subtree
-/// that covers these bytes of the chunk, which are entire verification groups.
+/// that covers these bytes of the chunk.
 pub fn build(range: &ChunkRange, value_of: impl FnMut(Range<u64>) -> ChainingValue) -> Bytes {
     let outside = subtrees(range).into_iter();
     let outside = outside.filter(|subtree| !is_inside(subtree, range));
@@ -29,8 +29,13 @@ pub fn build(range: &ChunkRange, value_of: impl FnMut(Range<u64>) -> ChainingVal
 pub fn from_chunk(range: &ChunkRange, chunk: &[u8]) -> Bytes {
     build(range, |subtree| {
         let bytes = &chunk[subtree.start as usize..subtree.end as usize];
-        hasher_at(subtree.start).update(bytes).finalize_non_root()
+        chaining_value(subtree.start, bytes)
     })
+}
+
+/// Returns the chaining value of the subtree that has these bytes, at this offset in its chunk.
+pub fn chaining_value(offset: u64, bytes: &[u8]) -> ChainingValue {
+    hasher_at(offset).update(bytes).finalize_non_root()
 }
 
 /// Verifies the bytes of one range while they arrive.
@@ -169,9 +174,9 @@ fn hasher_at(offset: u64) -> Hasher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::GROUP_BYTES;
+    use crate::limits::RANGE_ALIGN_BYTES;
 
-    const GROUP: usize = GROUP_BYTES as usize;
+    const UNIT: usize = RANGE_ALIGN_BYTES as usize;
 
     fn sample(len: usize) -> Vec<u8> {
         let mut bytes = vec![0; len];
@@ -189,17 +194,17 @@ mod tests {
 
     fn matches(range: ChunkRange, bytes: &[u8], outboard: &[u8]) -> bool {
         let mut verifier = RangeVerifier::new(range);
-        bytes.chunks(50_000).for_each(|part| verifier.update(part));
+        bytes.chunks(3_000).for_each(|part| verifier.update(part));
         verifier.matches(outboard)
     }
 
     #[test]
     fn every_range_of_every_shape_of_tree_verifies() {
-        for len in (0..7).flat_map(|groups| [groups * GROUP + 1, (groups + 1) * GROUP]) {
+        for len in (0..7).flat_map(|units| [units * UNIT + 1, (units + 1) * UNIT]) {
             let chunk = sample(len);
-            for start in (0..len).step_by(GROUP) {
-                for last in (start..len).step_by(GROUP) {
-                    let bytes = start..len.min(last + GROUP);
+            for start in (0..len).step_by(UNIT) {
+                for last in (start..len).step_by(UNIT) {
+                    let bytes = start..len.min(last + UNIT);
                     let range = range_of(&chunk, bytes.clone());
                     let outboard = from_chunk(&range, &chunk);
                     assert_eq!(outboard.is_empty(), range.is_entire());
@@ -211,24 +216,24 @@ mod tests {
 
     #[test]
     fn other_bytes_or_values_never_match() {
-        let chunk = sample(5 * GROUP + 7);
-        let range = range_of(&chunk, GROUP..3 * GROUP);
-        let bytes = &chunk[GROUP..3 * GROUP];
+        let chunk = sample(5 * UNIT + 7);
+        let range = range_of(&chunk, UNIT..3 * UNIT);
+        let bytes = &chunk[UNIT..3 * UNIT];
         let outboard = from_chunk(&range, &chunk);
         let flipped = |bytes: &[u8], at: usize| {
             let mut bytes = bytes.to_vec();
             bytes[at] ^= 1;
             bytes
         };
-        for at in [0, GROUP, 2 * GROUP - 1] {
+        for at in [0, UNIT, 2 * UNIT - 1] {
             assert!(!matches(range, &flipped(bytes, at), &outboard));
         }
         for at in (0..outboard.len()).step_by(32) {
             assert!(!matches(range, bytes, &flipped(&outboard, at)));
         }
         assert!(!matches(range, &bytes[1..], &outboard));
-        assert!(!matches(range, &chunk[GROUP..=3 * GROUP], &outboard));
-        assert!(!matches(range, &chunk[..2 * GROUP], &outboard));
+        assert!(!matches(range, &chunk[UNIT..=3 * UNIT], &outboard));
+        assert!(!matches(range, &chunk[..2 * UNIT], &outboard));
         assert!(!matches(range, bytes, &outboard[32..]));
         assert!(!matches(range, bytes, &[&outboard[..], &[0; 32]].concat()));
         assert!(!matches(range, bytes, &[&outboard[..], &[0]].concat()));

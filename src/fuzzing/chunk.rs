@@ -38,7 +38,12 @@ pub(crate) fn chunk_ranges() -> Vec<Vec<u8>> {
     let chunk = sample_chunk();
     let entire = ChunkRange::entire(ChunkHash::of(&chunk), chunk.len() as u32);
     let group = GROUP_BYTES as u32;
-    let ranges = [(0, entire.len), (group, group), (2 * group, 100)];
+    let ranges = [
+        (0, entire.len),
+        (group, group),
+        (2 * group, 100),
+        (4096, 8192),
+    ];
     let ranges = ranges.map(|(offset, len)| ChunkRange {
         offset,
         len,

@@ -1,5 +1,5 @@
-//! The cache of verified chunk data. Its unit is the verification group, so a small random read
-//! fetches and keeps 64 KiB rather than a chunk. Chunks never change, so nothing is invalidated.
+//! The cache of verified chunk data. Its unit is the group of 64 KiB, or the part of one that an extent
+//! has or a small random read needs. Chunks never change, so nothing is invalidated.
 //!
 //! It is in memory. Below it can be a cache on a local `disk`, with its `file` and its `format`.
 
@@ -10,7 +10,7 @@ mod format;
 use self::disk::DiskCache;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::limits::GROUP_BYTES;
+use dfs_core::limits::{GROUP_BYTES, RANGE_ALIGN_BYTES};
 use dfs_core::types::{ChunkHash, ChunkRange};
 use quick_cache::sync::{Cache, GuardResult};
 use quick_cache::{OptionsBuilder, Weighter};
@@ -24,6 +24,11 @@ const ENTRY_OVERHEAD_BYTES: u64 = 128;
 /// The share of a full cache for groups that have been read. The rest must hold what was read ahead
 /// until its reader arrives; the library's default of 0.97 leaves too little for that.
 const HOT_SHARE: f64 = 0.5;
+/// A longer read loads entire groups. This is the largest page of common databases.
+const SMALL_READ_BYTES_MAX: usize = 16 << 10;
+
+/// The hash of a chunk, and the offset and the length of a group or of a part of one.
+type Key = (ChunkHash, u32, u32);
 
 /// A bounded cache of chunk data, shared by its clones. It prefers the data that is read repeatedly.
 ///
@@ -33,8 +38,8 @@ const HOT_SHARE: f64 = 0.5;
 pub struct ChunkCache(Arc<Shared>);
 
 struct Shared {
-    /// The key is the hash of a chunk, and the offset of a group in it.
-    groups: Cache<(ChunkHash, u32), Bytes, ByLength>,
+    /// An entry of length 0 records that only a part of the group at its offset was loaded.
+    groups: Cache<Key, Bytes, ByLength>,
     disk: Option<DiskCache>,
     hits: AtomicU64,
     misses: AtomicU64,
@@ -44,7 +49,7 @@ struct Shared {
 /// The counters of a [`ChunkCache`] since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheStats {
-    /// Groups of 64 KiB that a read found in the cache, or on their way there.
+    /// Groups, or parts of them, that a read found in the cache, or on their way there.
     pub hits: u64,
     /// Groups that a read did not find in memory. Read-ahead counts as neither.
     pub misses: u64,
@@ -107,24 +112,19 @@ impl ChunkCache {
 
     /// Adds bytes that are being stored as one chunk.
     pub(crate) fn insert_chunk(&self, chunk: &[u8]) {
-        let hash = ChunkHash::of(chunk);
-        let offsets = (0..).step_by(GROUP_BYTES as usize);
-        for (group, offset) in chunk.chunks(GROUP_BYTES as usize).zip(offsets) {
-            let group = Bytes::copy_from_slice(group);
-            self.0.groups.insert((hash, offset), group);
+        let entire = ChunkRange::entire(ChunkHash::of(chunk), chunk.len() as u32);
+        for group in entire.split(GROUP_BYTES) {
+            let bytes = &chunk[group.offset as usize..group.end() as usize];
+            (self.0.groups).insert(key(group), Bytes::copy_from_slice(bytes));
         }
     }
 
-    /// Frees the memory of the groups of `range` whose last byte is among these bytes of it.
+    /// Frees the memory of the groups of `range` whose last byte is among these bytes of its chunk.
     pub(crate) fn evict(&self, range: ChunkRange, bytes: Range<u64>) {
-        let end = if bytes.end >= u64::from(range.len) {
-            u64::from(range.len).div_ceil(GROUP_BYTES)
-        } else {
-            bytes.end / GROUP_BYTES
-        };
-        for index in bytes.start / GROUP_BYTES..end {
-            let offset = groups_of(range, index as usize, 1).offset;
-            self.0.groups.remove(&(range.chunk.hash, offset));
+        for group in range.around(bytes.clone(), GROUP_BYTES).split(GROUP_BYTES) {
+            if group.end() <= bytes.end {
+                self.0.groups.remove(&key(group));
+            }
         }
     }
 
@@ -137,15 +137,51 @@ impl ChunkCache {
         purpose: Purpose,
         fetch: impl Fn(ChunkRange) -> F,
     ) -> Result<Vec<Bytes>> {
-        let groups = self.load(range, purpose, fetch).await?;
-        let cut = |(group, start): (Bytes, usize)| {
-            group.slice(wanted.start.saturating_sub(start)..group.len().min(wanted.end - start))
+        let is_small = wanted.len() <= SMALL_READ_BYTES_MAX && purpose != Purpose::ReadAhead;
+        let offset = u64::from(range.offset);
+        let wanted = offset + wanted.start as u64..offset + wanted.end as u64;
+        let mut loaded = range;
+        // A disk cache is meant for content that is read again and again.
+        if is_small && self.0.disk.is_none() {
+            let least = range.around(wanted.clone(), RANGE_ALIGN_BYTES);
+            if least != range && !self.is_worth_loading(range, least) {
+                loaded = least;
+            }
+        }
+        let groups = self.load(loaded, purpose, fetch).await?;
+        let cut = |(bytes, group): (Bytes, ChunkRange)| {
+            slice(&bytes, group, group.around(wanted.clone(), 1))
         };
-        let starts = (0..).step_by(GROUP_BYTES as usize);
-        Ok(groups.into_iter().zip(starts).map(cut).collect())
+        Ok((groups.into_iter().zip(loaded.split(GROUP_BYTES)))
+            .map(cut)
+            .collect())
     }
 
-    /// Returns the groups of a valid range, in order. Calls `fetch` once for each run of missing
+    /// Returns whether to load all of `range` for a read that needs only `least` of it: if it is cached,
+    /// or another part of it was read before. So reading a group in small parts takes two requests.
+    fn is_worth_loading(&self, range: ChunkRange, least: ChunkRange) -> bool {
+        let cache = &self.0.groups;
+        let is_cached =
+            |range: ChunkRange| (range.split(GROUP_BYTES)).all(|it| cache.contains_key(&key(it)));
+        let marker = key(ChunkRange { len: 0, ..range });
+        if is_cached(range) {
+            true
+        } else if is_cached(least) {
+            false
+        } else {
+            let was_read = cache.contains_key(&marker);
+            cache.insert(marker, Bytes::new());
+            was_read
+        }
+    }
+
+    /// Returns a part of a group if the entire group is cached, as after an edit has cut it.
+    fn find_in_group(&self, part: ChunkRange) -> Option<Bytes> {
+        let group = Some(part.widened_to_groups()).filter(|group| *group != part)?;
+        Some(slice(&self.0.groups.get(&key(group))?, group, part))
+    }
+
+    /// Returns a valid range, cut at its chunk's groups. Calls `fetch` once for each run of missing
     /// ones, and waits for those that another call is fetching.
     async fn load<F: Future<Output = Result<Vec<Bytes>>>>(
         &self,
@@ -154,25 +190,24 @@ impl ChunkCache {
         fetch: impl Fn(ChunkRange) -> F,
     ) -> Result<Vec<Bytes>> {
         let cache = &self.0.groups;
-        let count = range.len.div_ceil(GROUP_BYTES as u32) as usize;
-        let key = |index| (range.chunk.hash, groups_of(range, index, 1).offset);
-        let mut groups = vec![None; count];
+        let parts = Vec::from_iter(range.split(GROUP_BYTES));
+        let mut groups = Vec::from_iter(parts.iter().map(|part| self.find_in_group(*part)));
         let mut missing = Vec::new();
-        for (index, group) in groups.iter_mut().enumerate() {
-            match cache.get_value_or_guard(&key(index), Some(Duration::ZERO)) {
+        for (index, group) in groups.iter_mut().enumerate().filter(|it| it.1.is_none()) {
+            match cache.get_value_or_guard(&key(parts[index]), Some(Duration::ZERO)) {
                 GuardResult::Value(bytes) => *group = Some(bytes),
                 GuardResult::Guard(guard) => missing.push((index, guard)),
                 GuardResult::Timeout => {}
             }
         }
         if purpose != Purpose::ReadAhead {
-            let hits = (count - missing.len()) as u64;
+            let hits = (parts.len() - missing.len()) as u64;
             let misses = missing.len() as u64;
             self.0.hits.fetch_add(hits, Ordering::Relaxed);
             self.0.misses.fetch_add(misses, Ordering::Relaxed);
         }
         if let Some(disk) = self.0.disk.as_ref().filter(|_| !missing.is_empty()) {
-            let wanted = Vec::from_iter(missing.iter().map(|it| groups_of(range, it.0, 1)));
+            let wanted = Vec::from_iter(missing.iter().map(|it| parts[it.0]));
             let found = disk.get(wanted).await;
             for ((index, guard), found) in std::mem::take(&mut missing).into_iter().zip(found) {
                 match found {
@@ -189,26 +224,23 @@ impl ChunkCache {
         while let Some(&(first, _)) = missing.first() {
             let run = (0..missing.len()).take_while(|at| missing[*at].0 == first + at);
             let run = run.count();
-            let fetched = fetch(groups_of(range, first, run)).await?;
+            let bytes = parts[first].offset.into()..parts[first + run - 1].end();
+            let fetched = fetch(range.around(bytes, 1)).await?;
             for ((index, guard), group) in missing.drain(..run).zip(fetched) {
                 let group = groups[index].insert(group);
                 let _ = guard.insert(group.clone());
                 if let Some(disk) = &self.0.disk {
-                    disk.insert(groups_of(range, index, 1), group.clone());
+                    disk.insert(parts[index], group.clone());
                 }
             }
         }
         // Wait only now, holding no guard: the other call may be waiting for one of ours.
-        let mut loaded = Vec::with_capacity(count);
-        for (index, group) in groups.into_iter().enumerate() {
-            let fetch = async {
-                fetch(groups_of(range, index, 1))
-                    .await
-                    .map(|mut one| one.remove(0))
-            };
+        let mut loaded = Vec::with_capacity(parts.len());
+        for (part, group) in parts.into_iter().zip(groups) {
+            let fetch = async { fetch(part).await.map(|mut one| one.remove(0)) };
             loaded.push(match group {
                 Some(bytes) => bytes,
-                None => cache.get_or_insert_async(&key(index), fetch).await?,
+                None => cache.get_or_insert_async(&key(part), fetch).await?,
             });
         }
         Ok(loaded)
@@ -221,20 +253,20 @@ impl std::fmt::Debug for ChunkCache {
     }
 }
 
-impl<Key> Weighter<Key, Bytes> for ByLength {
+impl Weighter<Key, Bytes> for ByLength {
     fn weight(&self, _: &Key, group: &Bytes) -> u64 {
         group.len() as u64 + ENTRY_OVERHEAD_BYTES
     }
 }
 
-/// Returns `count` groups of a range, starting with the one at index `first`.
-fn groups_of(range: ChunkRange, first: usize, count: usize) -> ChunkRange {
-    let skipped = (first as u64 * GROUP_BYTES) as u32;
-    ChunkRange {
-        offset: range.offset + skipped,
-        len: (range.len - skipped).min((count as u64 * GROUP_BYTES) as u32),
-        ..range
-    }
+fn key(range: ChunkRange) -> Key {
+    (range.chunk.hash, range.offset, range.len)
+}
+
+/// Returns a part of a range, given the range's bytes.
+fn slice(bytes: &Bytes, range: ChunkRange, part: ChunkRange) -> Bytes {
+    let skipped = (part.offset - range.offset) as usize;
+    bytes.slice(skipped..skipped + part.len as usize)
 }
 
 #[cfg(test)]
@@ -247,7 +279,8 @@ mod tests {
 
     fn groups(first: usize, count: usize) -> ChunkRange {
         let chunk = ChunkRange::entire(ChunkHash([1; 32]), 100 * GROUP);
-        groups_of(chunk, first, count)
+        let bytes = first as u64 * GROUP_BYTES..(first + count) as u64 * GROUP_BYTES;
+        chunk.around(bytes, 1)
     }
 
     /// Fills each group with its index.
@@ -273,6 +306,25 @@ mod tests {
         assert_eq!(firsts, [0, 1, 2, 3, 4, 5, 6]);
         assert_eq!(*requests.lock(), [groups(2, 2), groups(0, 2), groups(4, 3)]);
         assert_eq!((cache.stats().hits, cache.stats().misses), (2, 7));
+    }
+
+    #[tokio::test]
+    async fn the_second_small_read_of_a_group_loads_all_of_it() {
+        let cache = ChunkCache::new(16 * GROUP_BYTES);
+        let chunk = Bytes::from_iter((0..GROUP).map(|at| (at / 251) as u8));
+        let requests = Mutex::new(Vec::new());
+        let fetch = async |part: ChunkRange| {
+            requests.lock().push(part.bytes());
+            Ok(vec![slice(&chunk, groups(0, 1), part)])
+        };
+        for wanted in [5_000..5_010, 4_096..8_192, 9_000..9_001, 60_000..61_000] {
+            let read = cache.read(groups(0, 1), wanted.clone(), Purpose::Read, &fetch);
+            assert_eq!(read.await.unwrap(), [chunk.slice(wanted)]);
+        }
+        let cut = groups(0, 1).around(8_192..20_480, 1);
+        let read = cache.read(cut, 0..12_288, Purpose::Read, &fetch).await;
+        assert_eq!(read.unwrap(), [chunk.slice(8_192..20_480)]);
+        assert_eq!(*requests.lock(), [4_096..8_192, 0..GROUP_BYTES]);
     }
 
     #[tokio::test(start_paused = true)]

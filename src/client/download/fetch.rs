@@ -383,13 +383,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
         let connect_timeout = rpc.pool().dial_timeout(connect_timeout);
         let conn = rpc.pool().connect_to(node, connect_timeout).await?;
         self.sink.restart();
-        let part_bytes = self.part_bytes();
-        for done in (0..range.len).step_by(part_bytes as usize) {
-            let part = ChunkRange {
-                offset: range.offset + done,
-                len: part_bytes.min(range.len - done),
-                ..range
-            };
+        for part in range.split(self.part_bytes()) {
             self.fetcher.pacer.throttle(part.len.into()).await;
             self.sink.begin(part);
             let outboard = self.request(&conn, part, stall_timeout).await?;
@@ -403,8 +397,8 @@ impl<S: Sink> ChunkFetch<'_, S> {
         Ok(())
     }
 
-    /// Returns the size of one request.
-    fn part_bytes(&self) -> u32 {
+    /// Returns the most bytes of one request.
+    fn part_bytes(&self) -> u64 {
         // A node that detects corruption mid-stream can only reset the stream. With small requests
         // it can return a proper error.
         let verified = (self.failures >= PARTWISE_AFTER_FAILURES).then_some(VERIFIED_PART_BYTES);
@@ -412,8 +406,8 @@ impl<S: Sink> ChunkFetch<'_, S> {
         // stream's large buffer at full speed.
         let limited = self.fetcher.pacer.burst_bytes();
         let limits = [verified, limited].into_iter().flatten();
-        let bytes = limits.fold(self.source.range.len.into(), u64::min);
-        bytes.next_multiple_of(GROUP_BYTES) as u32
+        let bytes = limits.fold(self.source.range.chunk_len.into(), u64::min);
+        bytes.next_multiple_of(GROUP_BYTES)
     }
 
     /// Like [`ChunkFetch::receive`], with a new proof if the node rejects this one. A proof may

@@ -21,7 +21,7 @@
 //!
 //! # Verification
 //! The client verifies every byte. An entire chunk must match its BLAKE3 hash. Part of a chunk is
-//! fetched in entire groups of 64 KiB, with the outboard that links them to that hash. An entire
+//! fetched in multiples of 4 KiB, with the outboard that links them to that hash. An entire
 //! file must also match its own hash if it has one, because intact chunks could still be in the
 //! wrong order. A node verifies a large chunk only when the client asks for that, after a mismatch.
 //!

@@ -27,7 +27,7 @@ pub(crate) enum PieceSource {
     Chunk(ChunkSource),
 }
 
-/// The verification groups that contain the wanted bytes, and the right to read them.
+/// The groups that contain the wanted bytes, as far as their extent has them, and the right to read them.
 #[derive(Clone, Debug)]
 pub(crate) struct ChunkSource {
     pub(crate) range: ChunkRange,
@@ -97,17 +97,17 @@ impl Piece {
 impl ChunkSource {
     /// Narrows the range to the groups that contain these bytes of the file.
     pub(crate) fn groups_of(self, bytes: &Range<u64>) -> ChunkSource {
-        let from = bytes.start - self.file_offset;
-        let to = bytes.end - self.file_offset;
-        let from = from - from % GROUP_BYTES;
-        let to = to.next_multiple_of(GROUP_BYTES).min(self.range.len.into());
+        let in_chunk = |at: u64| at - self.file_offset + u64::from(self.range.offset);
+        let bytes = in_chunk(bytes.start)..in_chunk(bytes.end);
+        let groups = self.range.around(bytes, GROUP_BYTES);
+        self.narrowed_to(groups)
+    }
+
+    /// Narrows the range to a part of it.
+    pub(super) fn narrowed_to(self, range: ChunkRange) -> ChunkSource {
         ChunkSource {
-            range: ChunkRange {
-                offset: self.range.offset + from as u32,
-                len: (to - from) as u32,
-                ..self.range
-            },
-            file_offset: self.file_offset + from,
+            range,
+            file_offset: self.file_offset + u64::from(range.offset - self.range.offset),
             ..self
         }
     }

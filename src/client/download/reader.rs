@@ -100,16 +100,13 @@ impl Fetcher<'_> {
         purpose: Purpose,
     ) -> Result<Vec<Bytes>> {
         let fetch = |range: ChunkRange| {
-            let start = source.file_offset + u64::from(range.offset - source.range.offset);
-            let missing = source
-                .clone()
-                .groups_of(&(start..start + u64::from(range.len)));
+            let missing = source.clone().narrowed_to(range);
             async move { self.read_groups(&missing, purpose).await }
         };
         cache.read(source.range, wanted, purpose, fetch).await
     }
 
-    /// Returns the verified groups of a range. Fails like [`Fetcher::fetch`].
+    /// Returns the verified bytes of a range, cut at its chunk's groups. Fails like [`Fetcher::fetch`].
     pub(crate) async fn read_groups(
         self,
         source: &ChunkSource,

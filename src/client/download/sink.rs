@@ -116,8 +116,8 @@ pub(super) struct GroupSink {
     checkpoint_groups: usize,
     /// The start of the next group.
     partial: Vec<u8>,
-    /// The bytes of the present part that are in no complete group.
-    missing_bytes: usize,
+    /// The bytes of the chunk that the present part has and `groups` lacks.
+    missing: Range<u64>,
     verifier: Option<Box<RangeVerifier>>,
     may_share: bool,
 }
@@ -150,7 +150,7 @@ impl Sink for GroupSink {
 
     fn begin(&mut self, part: ChunkRange) {
         self.partial = Vec::new();
-        self.missing_bytes = part.len as usize;
+        self.missing = part.bytes();
         self.verifier = Some(Box::new(RangeVerifier::new(part)));
     }
 
@@ -158,14 +158,16 @@ impl Sink for GroupSink {
         let verifier = self.verifier.as_mut().expect("a part has started");
         for packet in packets.drain(..) {
             let mut rest = &packet[..];
-            while !rest.is_empty() && self.missing_bytes > 0 {
-                let space = self.missing_bytes.min(GROUP_BYTES as usize) - self.partial.len();
+            while !rest.is_empty() && !self.missing.is_empty() {
+                let Range { start, end } = self.missing;
+                let end = end.min((start + 1).next_multiple_of(GROUP_BYTES));
+                let space = (end - start) as usize - self.partial.len();
                 let (now, later) = rest.split_at(space.min(rest.len()));
                 self.partial.reserve_exact(space);
                 self.partial.extend_from_slice(now);
                 if now.len() == space {
                     verifier.update(&self.partial);
-                    self.missing_bytes -= self.partial.len();
+                    self.missing.start = end;
                     self.groups.push(std::mem::take(&mut self.partial).into());
                 }
                 rest = later;

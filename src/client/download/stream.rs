@@ -125,8 +125,8 @@ impl Reader {
         }
         for (bytes, extent) in self.version.cached_extents(read.clone()) {
             if let Some(range) = extent.chunk() {
-                let start = read.start.saturating_sub(bytes.start);
-                cache.evict(*range, start..read.end - bytes.start);
+                let in_chunk = |at: u64| at.saturating_sub(bytes.start) + u64::from(range.offset);
+                cache.evict(*range, in_chunk(read.start)..in_chunk(read.end));
             }
         }
     }
@@ -226,11 +226,12 @@ impl OrderedRead {
         })
     }
 
-    /// Returns the next piece, up to a multiple of `bytes` within its extent. So pieces end on
+    /// Returns the next piece, up to a multiple of `bytes` within its chunk or hole. So pieces end on
     /// verification groups, and no group is fetched twice.
     fn cut(&self, extent: &PlacedExtent, bytes: u64) -> Piece {
         let start = self.rest.start;
-        let end = start.saturating_add(bytes - (start - extent.bytes.start) % bytes);
+        let skipped = extent.stored().chunk().map_or(0, |it| it.offset.into());
+        let end = start.saturating_add(bytes - (start - extent.bytes.start + skipped) % bytes);
         Piece::new(extent.clone(), &(start..end.min(self.rest.end)))
     }
 

@@ -6,7 +6,7 @@ use crate::handle::compaction::{Changes, fragmented};
 use crate::handle::content::Content;
 use crate::handle::file::FileHandle;
 use crate::handle::in_flight::{InFlight, Kind, Sent};
-use crate::handle::plan::{Plan, Planner};
+use crate::handle::plan::{Plan, Planner, alignment_for};
 use crate::handle::rebase::{Follow, Refreshed};
 use crate::handle::source::Holder;
 use crate::lock::RangeLocks;
@@ -125,8 +125,7 @@ impl FileHandle {
             let is_due = self.is_compaction_due();
             let mut attempt = Attempt::default();
             if is_due {
-                let short = Box::pin(self.find_fragments()).await?;
-                (attempt.compacted).extend(Some(short).filter(|bytes| !bytes.is_empty()));
+                attempt.compacted = Box::pin(self.find_fragments()).await?;
             }
             let moves = match Box::pin(self.find_moves()).await {
                 Err(error) if is_transient_or_offline(&error) => return Err(error),
@@ -190,18 +189,18 @@ impl FileHandle {
     }
 
     /// Returns the bytes to compact. Only a lost cluster is an error: the commit needs none of this.
-    async fn find_fragments(&mut self) -> Result<Range<u64>> {
+    async fn find_fragments(&mut self) -> Result<Vec<Range<u64>>> {
         // Otherwise appenders that take turns would never have the newest version.
         let refreshed = self.refresh(Follow::SameGeneration).await;
         let found = match (refreshed, &self.version) {
-            (Ok(Refreshed::Kept), _) | (Ok(_), None) => Ok(0..0),
+            (Ok(Refreshed::Kept), _) | (Ok(_), None) => Ok(Vec::new()),
             (Ok(_), Some(base)) => fragmented(&self.content, base).await,
             (Err(error), _) => Err(error),
         };
         match found {
             Err(error) if !is_transient_or_offline(&error) => {
                 tracing::debug!(%error, "cannot compact a file");
-                Ok(0..0)
+                Ok(Vec::new())
             }
             found => found,
         }
@@ -218,7 +217,7 @@ impl FileHandle {
         base.inherit_extents();
         let base_size = self.content.base_size();
         self.content.replace_base(Content::of(&base, base_size));
-        let mut replaced = self.planner(&[]).changed_groups(&base).await?;
+        let mut replaced = self.planner(&[]).changed_ranges(&base).await?;
         if let Some(last) = replaced.last_mut()
             && self.content.kept() < base_size
         {
@@ -293,7 +292,7 @@ impl FileHandle {
         {
             return Ok((planner.append().await?, Kind::Append));
         }
-        // The cluster may store an inline base as a chunk, whose groups an edit could cut: a queued
+        // The cluster may store an inline base as a chunk, which an edit could cut anywhere: a queued
         // write is resolved as it was embedded.
         let plan = if posix && (content.kept() == 0 || self.is_at_hand() || base.is_inline()) {
             planner.whole().await?
@@ -309,6 +308,7 @@ impl FileHandle {
             place: &self.place,
             budget: &self.options.dirty,
             compacted,
+            align_bytes: alignment_for(self.version.as_deref()),
         }
     }
 

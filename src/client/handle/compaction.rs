@@ -3,6 +3,7 @@
 //! condition and its locks guard them.
 
 use crate::handle::content::Content;
+use crate::handle::pieces::union;
 use crate::handle::source::ContentSource;
 use crate::handle::version::Version;
 use crate::version::OpenVersion;
@@ -17,7 +18,7 @@ use std::ops::Range;
 /// this many of their extents. Both bound what it adds to a commit.
 const COMPACTED_BYTES_MAX: u64 = 2 * MIB;
 const COMPACTED_EXTENTS_MAX: usize = 256;
-/// It rewrites the extents there that are shorter than a group, if that saves at least this many.
+/// It joins adjacent writes there that are shorter than a group, if that saves this many extents.
 const SAVED_EXTENTS_MIN: usize = 16;
 /// A commit frees no further chunk once it moves this many bytes, which take a fraction of a second,
 /// or this many runs, each of which is an edit.
@@ -26,9 +27,11 @@ const MOVED_RUNS_MAX: usize = BATCH_ITEMS_MAX / 2;
 /// Extents that each step of the search for dead chunks lists for one commit. They fit in the cache
 /// of a version.
 const LISTED_EXTENTS_MAX: usize = 4_096;
-/// A smaller chunk is one run of a commit. A larger one may be a spilled buffer, whose groups can be
+/// A smaller chunk is one run of a commit. A larger one may be a spilled buffer, whose parts can be
 /// anywhere in the file.
 const SPILLED_CHUNK_BYTES_MIN: u64 = MIB;
+/// This many short extents around a write stand for all those of its chunk, which may be thousands.
+const SAMPLE_EXTENTS_MIN: usize = 32;
 /// Chunks that wait for later commits, at 64 bytes each.
 const CANDIDATES_MAX: usize = 4_096;
 
@@ -50,13 +53,14 @@ struct Candidate {
 pub(super) struct Changes<'a> {
     pub(super) content: &'a Content,
     pub(super) base: &'a OpenVersion,
-    /// The groups that it replaces or removes, in order.
+    /// The ranges that it replaces or removes, in order.
     pub(super) replaced: Vec<Range<u64>>,
 }
 
 impl Candidates {
     /// Returns the bytes that the file still has in chunks which are mostly dead after the changes.
-    /// A chunk is freed only if that at least halves its space, so fewer bytes move than have died.
+    /// A chunk is freed only if that at least halves its space. Short writes between its parts move
+    /// with them and become one extent, so at most twice as many bytes move as have died.
     pub(super) async fn find_moves(&mut self, changes: &Changes<'_>) -> Result<Vec<Range<u64>>> {
         self.add(changes).await?;
         let base = changes.base;
@@ -71,7 +75,8 @@ impl Candidates {
         {
             // Usually the cached extents show that enough of the chunk is live.
             let cached = base.cached_extents(candidate.span.clone());
-            if changes.rest_to_move(&candidate, &cached).is_none() {
+            if candidate.seems_live(&cached) || changes.rest_to_move(&candidate, &cached).is_none()
+            {
                 continue;
             }
             let near = list(base, candidate.span.clone(), LISTED_EXTENTS_MAX).await?;
@@ -84,7 +89,15 @@ impl Candidates {
                 };
                 rest = changes.rest_to_move(&candidate, all);
             }
-            moves.extend(rest.unwrap_or_default());
+            for run in rest.unwrap_or_default() {
+                let gap = |last: &Range<u64>| run.start.checked_sub(last.end);
+                match moves.last_mut() {
+                    Some(last) if gap(last).is_some_and(|it| it < GROUP_BYTES) => {
+                        last.end = run.end
+                    }
+                    _ => moves.push(run),
+                }
+            }
         }
         Ok(moves)
     }
@@ -112,6 +125,18 @@ impl Candidates {
             }
         }
         Ok(())
+    }
+}
+
+impl Candidate {
+    /// Returns whether a sample of the extents in its span is finely cut, and mostly in this chunk.
+    fn seems_live(&self, sample: &Listed) -> bool {
+        let is_own = |extent: &&Extent| extent.chunk().is_some_and(|it| it.chunk == self.chunk);
+        let extents = sample.iter().map(|(_, extent)| extent);
+        let bytes: u64 = extents.clone().map(Extent::bytes).sum();
+        let live: u64 = extents.filter(is_own).map(Extent::bytes).sum();
+        let count = sample.len();
+        count >= SAMPLE_EXTENTS_MIN && bytes < count as u64 * GROUP_BYTES && 2 * live > bytes
     }
 }
 
@@ -167,23 +192,28 @@ async fn list(version: &OpenVersion, bytes: Range<u64>, limit: usize) -> Result<
 
 /// Returns the bytes of `base` that are worth rewriting with the changes; often none. A log thus has
 /// about one extent for each group, however short its appends are.
-pub(super) async fn fragmented(content: &Content, base: &Version) -> Result<Range<u64>> {
+pub(super) async fn fragmented(content: &Content, base: &Version) -> Result<Vec<Range<u64>>> {
     let last_change = content.dirty_ranges().last().map_or(0, |range| range.end);
     let end = last_change.min(content.kept());
     let version = &base.reader().await?.version;
     let extents = version.extents(end.saturating_sub(COMPACTED_BYTES_MAX)..end);
     let mut extents = extents.take(COMPACTED_EXTENTS_MAX);
-    let mut short = None::<Range<u64>>;
+    let mut runs: Vec<Range<u64>> = Vec::new();
     let mut saved = 0;
-    let mut follows_short = false;
+    let mut previous = None;
     while let Some(placed) = extents.try_next().await? {
-        let extent = placed.stored();
-        let is_short = extent.bytes() < GROUP_BYTES && !matches!(extent, Extent::Hole(_));
-        if is_short {
-            short.get_or_insert(placed.bytes.clone()).end = placed.bytes.end.min(content.kept());
-            saved += usize::from(follows_short);
+        let is_short = match placed.stored() {
+            Extent::Hole(_) => false,
+            // What overwrites have left of a long chunk moves once that is mostly dead.
+            Extent::Chunk(range) => u64::from(range.chunk_len) < GROUP_BYTES,
+            Extent::Inline(bytes) => (bytes.len() as u64) < GROUP_BYTES,
+        };
+        if let Some(start) = previous.filter(|_| is_short) {
+            runs.push(start..placed.bytes.end.min(content.kept()));
+            saved += 1;
         }
-        follows_short = is_short;
+        previous = is_short.then_some(placed.bytes.start);
     }
-    Ok(short.filter(|_| saved >= SAVED_EXTENTS_MIN).unwrap_or(0..0))
+    runs.retain(|_| saved >= SAVED_EXTENTS_MIN);
+    Ok(union(runs))
 }

@@ -5,7 +5,7 @@
 //! content ── dirty pieces ── base pieces ── holes
 //!               └─ a piece is a range of ─┬─ a buffer: in memory, or spilled to an upload
 //!                                         └─ a version ── cache of groups ── owners
-//! commit  ── dirty ranges, widened to whole groups ── edits ── one conditional write
+//! commit  ── dirty ranges, widened to 4 KiB ── edits ── one conditional write
 //! ```
 //! A handle reads one immutable version, its *base*. Writes replace ranges of it in the handle
 //! only, until a commit makes them the next version.

@@ -136,13 +136,8 @@ impl Place {
         while position < at + len {
             let (chunk, start) = spilled.chunk_at(position);
             let end = u64::from(chunk.len).min(start + at + len - position);
-            let from = start - start % GROUP_BYTES;
-            let to = end.next_multiple_of(GROUP_BYTES).min(chunk.len.into());
-            let groups = ChunkRange {
-                offset: from as u32,
-                len: (to - from) as u32,
-                ..chunk
-            };
+            let groups = chunk.around(start..end, GROUP_BYTES);
+            let from = u64::from(groups.offset);
             let wanted = (start - from) as usize..(end - from) as usize;
             let fetch = |range| self.fetch(&spilled.spool, range);
             let read = self.cache.read(groups, wanted, Purpose::Read, fetch);

@@ -1,7 +1,7 @@
 //! Turns the changes of a handle into the body of a write, and stores the chunks that it names.
 //!
-//! An extent may not cut a verification group of a chunk. So each dirty range is widened to the
-//! groups of the base that it touches. Whole groups of any chunk are then named, and all other bytes
+//! An extent may cut a chunk only at multiples of 4 KiB. So each dirty range is widened to those of the
+//! base. The aligned ranges of any chunk are then named, and all other bytes
 //! are gathered: into the request if they are few, or else into new chunks.
 
 use crate::handle::content::Content;
@@ -17,6 +17,7 @@ use crate::upload::pipeline::spool::Spool;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{
     BATCH_BYTES_MAX, BATCH_ITEMS_MAX, CHUNK_BYTES_DEFAULT, EMBEDDED_BYTES_MAX, GROUP_BYTES,
+    RANGE_ALIGN_BYTES,
 };
 use dfs_core::types::{ChunkHash, ChunkRange, Extent};
 use dfs_proto::{Body, Data, Edit, Proof};
@@ -27,6 +28,9 @@ use std::sync::Arc;
 
 /// Runs of one commit that are gathered concurrently.
 const CONCURRENT_RUNS_MAX: usize = 16;
+/// A file with more chunk extents is cut only between groups, which bounds their number. At this
+/// size, the pages and the index that an edit stores again cost about as much as a group.
+const FINE_EXTENTS_MAX: u64 = 1 << 18;
 
 /// A write that lacks only its request.
 pub(super) struct Plan {
@@ -47,6 +51,8 @@ pub(super) struct Planner<'a> {
     pub(super) budget: &'a DirtyBuffers,
     /// Bytes that are gathered in any case, for compaction. Often none.
     pub(super) compacted: &'a [Range<u64>],
+    /// Chunks are cut at multiples of this; see [`alignment_for`].
+    pub(super) align_bytes: u64,
 }
 
 /// An extent; a chunk with its holder.
@@ -102,12 +108,12 @@ impl Planner<'_> {
     pub(super) async fn edits(&self, base: &Version, as_one: bool) -> Result<Plan> {
         let content = self.content;
         let kept = content.kept();
-        let mut ranges = self.changed_groups(base).await?;
+        let mut ranges = self.changed_ranges(base).await?;
         if (as_one || ranges.len() >= BATCH_ITEMS_MAX) && ranges.len() > 1 {
             ranges[0].end = ranges[ranges.len() - 1].end;
             ranges.truncate(1);
         }
-        // The last range then reaches the new end, which may be within a group of the base.
+        // The last range then reaches the new end, which may be unaligned in the base.
         let last = ranges.last().filter(|_| kept < content.base_size());
         let truncate = last.map(|last| Edit::Truncate(last.start));
         let removed = last.map(|last| last.start..u64::MAX);
@@ -128,9 +134,9 @@ impl Planner<'_> {
         Ok(Plan { edited, ..plan })
     }
 
-    /// Returns the ranges to write, in order and widened to the groups of `base`. After a truncation,
+    /// Returns the ranges to write, in order and aligned in the chunks of `base`. After a truncation,
     /// the last one reaches the new end and may be empty.
-    pub(super) async fn changed_groups(&self, base: &Version) -> Result<Vec<Range<u64>>> {
+    pub(super) async fn changed_ranges(&self, base: &Version) -> Result<Vec<Range<u64>>> {
         let content = self.content;
         let kept = content.kept();
         let size = content.size();
@@ -140,25 +146,29 @@ impl Planner<'_> {
             ranges.push(kept..size);
         }
         for range in &mut ranges {
-            range.start = self.group_cut_by(base, range.start).await?.start;
+            range.start = self.unit_cut_by(base, range.start).await?.start;
             if range.end < kept {
-                range.end = size.min(self.group_cut_by(base, range.end).await?.end);
+                range.end = size.min(self.unit_cut_by(base, range.end).await?.end);
             }
         }
         ranges.sort_by_key(|range| range.start);
         Ok(union(ranges))
     }
 
-    /// Returns the group of `base` that a boundary at `offset` would cut, or else an empty range
-    /// there.
-    async fn group_cut_by(&self, base: &Version, offset: u64) -> Result<Range<u64>> {
+    /// Returns the bytes between the nearest offsets around `offset` at which `base` may be cut.
+    async fn unit_cut_by(&self, base: &Version, offset: u64) -> Result<Range<u64>> {
         if offset == 0 || offset >= self.content.base_size() {
             return Ok(offset..offset);
         }
         let placed = base.reader().await?.version.extent_at(offset).await?;
-        let start = offset - (offset - placed.bytes.start) % GROUP_BYTES;
+        let start = placed.bytes.start;
         Ok(match placed.stored() {
-            Extent::Chunk(_) if start < offset => start..placed.bytes.end.min(start + GROUP_BYTES),
+            Extent::Chunk(extent) if start < offset => {
+                let at = u64::from(extent.offset) + offset - start;
+                let unit = extent.around(at..at, self.align_bytes);
+                let start = start + u64::from(unit.offset - extent.offset);
+                start..start + u64::from(unit.len)
+            }
             _ => offset..offset,
         })
     }
@@ -217,12 +227,12 @@ impl Planner<'_> {
                     extent,
                     skipped,
                     holder,
-                } if is_named => match whole_groups(extent, skipped..skipped + part.len) {
-                    Some((from, groups)) => {
+                } if is_named => match self.aligned(extent, skipped..skipped + part.len) {
+                    Some((from, named)) => {
                         let start = bytes.start + from - skipped;
-                        let end = start + groups.bytes();
+                        let end = start + named.bytes();
                         push_gathered(&mut items, bytes.start..start);
-                        items.push(Item::Named((groups, Some(holder))));
+                        items.push(Item::Named((named, Some(holder))));
                         push_gathered(&mut items, end..bytes.end);
                     }
                     None => push_gathered(&mut items, bytes),
@@ -231,6 +241,21 @@ impl Planner<'_> {
             }
         }
         Ok(items)
+    }
+
+    /// Returns the longest aligned part within these bytes of an extent, and where in the extent it starts.
+    fn aligned(&self, extent: ChunkRange, bytes: Range<u64>) -> Option<(u64, Extent)> {
+        let offset = u64::from(extent.offset);
+        let start = match bytes.start {
+            0 => 0,
+            start => (offset + start).next_multiple_of(self.align_bytes) - offset,
+        };
+        let end = if bytes.end == u64::from(extent.len) {
+            bytes.end
+        } else {
+            (bytes.end).saturating_sub((offset + bytes.end) % self.align_bytes)
+        };
+        Some((start, Extent::Chunk(extent).slice(start, end)?))
     }
 
     /// Returns whether a chunk was copied from another file, and survives fewer failures than the
@@ -325,15 +350,14 @@ impl Planner<'_> {
     }
 }
 
-/// Returns the whole groups within these bytes of an extent, and where in the extent they start.
-fn whole_groups(extent: ChunkRange, bytes: Range<u64>) -> Option<(u64, Extent)> {
-    let start = bytes.start.next_multiple_of(GROUP_BYTES);
-    let end = if bytes.end == u64::from(extent.len) {
-        bytes.end
+/// Returns the bytes at whose multiples a commit cuts chunks, given its base if that is resolved.
+pub(super) fn alignment_for(base: Option<&Version>) -> u64 {
+    let reader = base.and_then(Version::resolved);
+    if reader.is_some_and(|it| it.version.file.chunks() > FINE_EXTENTS_MAX) {
+        GROUP_BYTES
     } else {
-        bytes.end - bytes.end % GROUP_BYTES
-    };
-    Some((start, Extent::Chunk(extent).slice(start, end)?))
+        RANGE_ALIGN_BYTES
+    }
 }
 
 /// Adds bytes to the last run, or as new runs. A run is at most a chunk of the default size.

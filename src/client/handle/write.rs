@@ -128,7 +128,7 @@ impl FileHandle {
     }
 
     /// Writes a slice of any handle of the same client at `offset`, by reference. The commit
-    /// transfers only the groups of 64 KiB that the slice has in part. Fails like
+    /// transfers only the ranges of 4 KiB that the slice has in part. Fails like
     /// [`write_at`](FileHandle::write_at), and like [`read_at`](FileHandle::read_at) of the source.
     pub fn copy_from(&mut self, offset: u64, slice: FileSlice) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {

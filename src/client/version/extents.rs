@@ -30,7 +30,7 @@ impl PlacedExtent {
             .map_or_else(|| self.extent.extent(), Extent::Chunk)
     }
 
-    /// Returns these bytes of the file, if they are whole groups of this extent's chunk.
+    /// Returns these bytes of the file, if they are a valid range of this extent's chunk.
     fn cut(&self, bytes: Range<u64>) -> Option<PlacedExtent> {
         let [start, end] = [bytes.start, bytes.end].map(|at| at.saturating_sub(self.bytes.start));
         Some(PlacedExtent {
@@ -91,7 +91,7 @@ impl ExtentCache {
         }
     }
 
-    /// Like [`remove`](Self::remove), but keeps the groups of chunks before and after `bytes`.
+    /// Like [`remove`](Self::remove), but keeps the parts of chunks before and after `bytes`.
     fn cut_out(&mut self, bytes: &Range<u64>) {
         let mut remainders = Vec::new();
         for (placed, received) in self.within(bytes.clone()) {

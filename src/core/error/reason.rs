@@ -94,7 +94,7 @@ pub enum Reason {
     /// The staged extents do not add up to what the writer declared.
     UploadIncomplete,
     HashMismatch,
-    /// An edit would cut a verification group of a chunk.
+    /// An edit would cut a chunk at an offset that is no multiple of `RANGE_ALIGN_BYTES`.
     UnalignedEdit,
     /// `EFBIG`: too many bytes or pages.
     FileTooLarge,

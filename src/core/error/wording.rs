@@ -151,7 +151,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::Acl(why) => return why.message(),
         R::Versioning(why) => return why.message(),
         R::HashMismatch => "the content does not match its hash (corrupted in transit)",
-        R::UnalignedEdit => "the write would cut a verification group of a chunk",
+        R::UnalignedEdit => "the write would cut a chunk at an offset that is no multiple of 4 KiB",
         R::FileTooLarge => "the file would be too large or have too many extents",
         R::XattrsTooLarge { bytes } => {
             return format!(

@@ -1,12 +1,13 @@
 //! The pieces of a file's content. A content is a sequence of extents without gaps or overlaps, so
 //! an extent's offset in the file is the sum of the lengths before it.
 
-use crate::limits::{CHUNK_BYTES_MAX, GROUP_BYTES, INLINE_BYTES_MAX};
+use crate::limits::{CHUNK_BYTES_MAX, GROUP_BYTES, INLINE_BYTES_MAX, RANGE_ALIGN_BYTES};
 use crate::values::ids::{ChunkHash, PageId};
 use crate::values::redundancy::Redundancy;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::ops::Range;
 
 /// The name of a chunk. It includes the redundancy, so that placement, repair and GC need not look
 /// up any policy.
@@ -65,16 +66,44 @@ impl ChunkRange {
         u64::from(self.offset) + u64::from(self.len)
     }
 
-    /// Returns whether the range is not empty, lies in its chunk, and consists of entire
-    /// verification groups. Only then can it be verified without revealing the bytes next to it.
+    /// Returns whether the range is not empty, lies in its chunk, and is aligned to
+    /// `RANGE_ALIGN_BYTES`. Only then can it be verified without revealing the bytes next to it.
     pub fn is_valid(&self) -> bool {
         let end = self.end();
         let chunk_len = u64::from(self.chunk_len);
         self.len > 0
             && end <= chunk_len
             && chunk_len <= CHUNK_BYTES_MAX
-            && u64::from(self.offset).is_multiple_of(GROUP_BYTES)
-            && (end == chunk_len || end.is_multiple_of(GROUP_BYTES))
+            && u64::from(self.offset).is_multiple_of(RANGE_ALIGN_BYTES)
+            && (end == chunk_len || end.is_multiple_of(RANGE_ALIGN_BYTES))
+    }
+
+    /// Returns the bytes of the chunk that the range covers.
+    pub fn bytes(&self) -> Range<u64> {
+        self.offset.into()..self.end()
+    }
+
+    /// Returns the part of the range that contains these bytes of the chunk, widened to multiples of
+    /// `align` as far as the range allows. The bytes must overlap the range.
+    pub fn around(&self, bytes: Range<u64>, align: u64) -> ChunkRange {
+        let start = (bytes.start - bytes.start % align).max(self.offset.into());
+        let end = bytes.end.next_multiple_of(align).min(self.end());
+        ChunkRange {
+            offset: start as u32,
+            len: (end - start) as u32,
+            ..*self
+        }
+    }
+
+    /// Returns the entire groups that the range overlaps.
+    pub fn widened_to_groups(&self) -> ChunkRange {
+        ChunkRange::entire(self.chunk, self.chunk_len).around(self.bytes(), GROUP_BYTES)
+    }
+
+    /// Cuts the range at each multiple of `step` bytes in its chunk.
+    pub fn split(self, step: u64) -> impl Iterator<Item = ChunkRange> {
+        let steps = u64::from(self.offset) / step..self.end().div_ceil(step);
+        steps.map(move |index| self.around(index * step..(index + 1) * step, 1))
     }
 
     /// Returns whether every byte of `other` is in this range.
@@ -124,7 +153,7 @@ impl Extent {
     }
 
     /// Returns the part from `start` to `end`, counted from the start of the extent. Returns `None`
-    /// if that part is empty, exceeds the extent, or cuts a verification group of a chunk.
+    /// if that part is empty, exceeds the extent, or is no valid range of a chunk.
     pub fn slice(&self, start: u64, end: u64) -> Option<Extent> {
         if start >= end || end > self.bytes() {
             return None;
@@ -161,12 +190,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chunk_is_cut_only_between_verification_groups() {
-        let len = 2 * GROUP_BYTES + 10;
+    fn a_range_is_widened_and_split_by_its_offsets_in_the_chunk() {
+        let chunk = ChunkRange::entire(ChunkHash([1; 32]), 100);
+        let range = chunk.around(17..61, 5);
+        assert_eq!(range.bytes(), 15..65);
+        assert_eq!(range.around(16..18, 10).bytes(), 15..20);
+        assert_eq!(range.around(41..62, 10).bytes(), 40..65);
+        let parts = Vec::from_iter(range.split(20).map(|part| part.bytes()));
+        assert_eq!(parts, [15..20, 20..40, 40..60, 60..65]);
+        assert_eq!(range.widened_to_groups(), chunk);
+    }
+
+    #[test]
+    fn a_chunk_is_cut_only_at_aligned_offsets() {
+        let len = 2 * RANGE_ALIGN_BYTES + 10;
         let extent = Extent::Chunk(ChunkRange::entire(ChunkHash([1; 32]), len as u32));
-        assert!(extent.slice(0, GROUP_BYTES).is_some());
-        assert!(extent.slice(GROUP_BYTES, len).is_some());
-        assert_eq!(extent.slice(1, GROUP_BYTES), None);
+        assert!(extent.slice(0, RANGE_ALIGN_BYTES).is_some());
+        assert!(extent.slice(RANGE_ALIGN_BYTES, len).is_some());
+        assert_eq!(extent.slice(1, RANGE_ALIGN_BYTES), None);
         assert_eq!(extent.slice(0, len - 1), None);
         assert_eq!(extent.slice(0, len + 1), None);
     }

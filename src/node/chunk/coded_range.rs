@@ -7,6 +7,7 @@ use crate::chunk::gather::{FragmentBlock, outboard_of};
 use crate::chunk::search::FragmentSearch;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
+use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{ChunkRange, FragmentId, FragmentLayout};
 use dfs_net::Stream;
 use dfs_proto::ClientResponse;
@@ -25,7 +26,8 @@ const REPORTS_MAX: u32 = 200;
 /// Reads a valid range in pieces.
 pub(crate) struct CodedRangeReader {
     chunks: Arc<Chunks>,
-    /// The bytes that are still to be read.
+    wanted: ChunkRange,
+    /// The groups that are still to be read.
     rest: ChunkRange,
     /// The fragment that was last opened locally, and its reader unless it has failed.
     opened: Option<FragmentId>,
@@ -40,7 +42,8 @@ impl CodedRangeReader {
     pub(crate) fn new(chunks: &Arc<Chunks>, range: ChunkRange) -> CodedRangeReader {
         CodedRangeReader {
             chunks: chunks.clone(),
-            rest: range,
+            wanted: range,
+            rest: range.widened_to_groups(),
             opened: None,
             local: None,
             search: None,
@@ -60,19 +63,34 @@ impl CodedRangeReader {
         bytes_max: usize,
         stream: &mut Stream,
     ) -> Result<(ClientResponse, Bytes)> {
-        let range = self.rest;
+        let range = self.wanted;
+        let groups = self.rest;
+        let block = self.read_first(bytes_max, stream).await?;
+        let after_len = (groups.end() - range.end()) as usize;
+        let mut last = block.bytes.clone();
+        if after_len > 0 && last.len() < groups.len as usize {
+            let end = groups.around(range.end()..groups.end(), GROUP_BYTES);
+            let mut reader = CodedRangeReader::new(&self.chunks, end);
+            last = reader.read_first(bytes_max, stream).await?.bytes;
+        }
+        let before = &block.bytes[..(range.offset - groups.offset) as usize];
+        let after = &last[last.len() - after_len..];
+        let head = ClientResponse::Chunk {
+            len: range.len,
+            outboard: block.outboard.for_range(&range, before, after),
+        };
+        Ok((head, self.advance(block)))
+    }
+
+    async fn read_first(&mut self, bytes_max: usize, stream: &mut Stream) -> Result<FragmentBlock> {
         let block = match self.read_local(bytes_max).await {
             Some(block) => block,
             None => with_progress(stream, Box::pin(self.read_remote(bytes_max))).await?,
         };
-        if block.outboard.chunk_len() != u64::from(range.chunk_len) {
+        if block.outboard.chunk_len() != u64::from(self.rest.chunk_len) {
             return Err(Error::usage("the chunk has another length"));
         }
-        let head = ClientResponse::Chunk {
-            len: range.len,
-            outboard: block.outboard.for_range(&range),
-        };
-        Ok((head, self.advance(block)))
+        Ok(block)
     }
 
     /// Returns the next piece, or `None` at the end. `bytes_max` is a multiple of a group.
@@ -87,10 +105,15 @@ impl CodedRangeReader {
         Ok(Some(self.advance(block)))
     }
 
+    /// Moves past a block, and returns its wanted bytes.
     fn advance(&mut self, block: FragmentBlock) -> Bytes {
-        self.rest.offset += block.bytes.len() as u32;
-        self.rest.len -= block.bytes.len() as u32;
-        block.bytes
+        let start = u64::from(self.rest.offset);
+        let len = block.bytes.len() as u32;
+        self.rest.offset += len;
+        self.rest.len -= len;
+        let wanted = self.wanted.around(start..self.rest.offset.into(), 1);
+        let skipped = (u64::from(wanted.offset) - start) as usize;
+        block.bytes.slice(skipped..skipped + wanted.len as usize)
     }
 
     /// Returns the data fragment of the next piece, and the piece's range in it.

@@ -296,8 +296,8 @@ impl Body {
     }
 }
 
-/// A change to part of a file. An edit may not cut a verification group of a chunk: the writer must
-/// read such a group and include it in its data.
+/// A change to part of a file. An edit may cut a chunk only at a multiple of 4 KiB in it: the writer must
+/// read the bytes up to there and include them in its data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Edit {
     /// Overwrites from `offset` on. A gap after the end of the file becomes a hole.

@@ -4,6 +4,7 @@ use crate::chunks::core::{ChunkHandle, Core};
 use crate::chunks::large::trailer::FragmentTrailer;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
+use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{Compression, FragmentId};
 use futures::future::BoxFuture;
 use std::ops::Range;
@@ -95,8 +96,31 @@ impl ChunkReader {
         })
     }
 
+    /// Returns the bytes of `outer` before and after `inner`. Both must lie within the fragment.
+    pub(super) async fn read_margins(
+        &self,
+        outer: Range<u64>,
+        inner: Range<u64>,
+    ) -> Result<(Bytes, Bytes)> {
+        let before = outer.start..inner.start;
+        let after = inner.end..outer.end;
+        if before.is_empty() || after.is_empty() || inner.end - inner.start > GROUP_BYTES {
+            return Ok((
+                self.read_range(before).await?,
+                self.read_range(after).await?,
+            ));
+        }
+        let all = self.read_range(outer).await?;
+        let index = |offset: u64| (offset - before.start) as usize;
+        Ok((
+            all.slice(..index(before.end)),
+            all.slice(index(after.start)..),
+        ))
+    }
+
     async fn read_range(&self, range: Range<u64>) -> Result<Bytes> {
         if self.verification == Verification::Receiver
+            && !range.is_empty()
             && !self.core.quarantine.contains(&self.id)
             // After a failure, the verified read reports the corruption.
             && let Some(bytes) = self.read_unverified(range.clone()).await

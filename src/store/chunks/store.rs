@@ -18,9 +18,7 @@ use crate::chunks::recovery::findings::Recovered;
 use bytes::Bytes;
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::outboard;
-use dfs_core::types::{
-    ChunkHash, ChunkId, ChunkRange, Compression, FragmentId, FragmentLayout, Redundancy,
-};
+use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, Compression, FragmentId, Redundancy};
 use dfs_env::{Env, KvEngine};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -174,7 +172,7 @@ impl ChunkStore {
     }
 
     /// Returns the chaining values with which a client verifies a range against the chunk's hash;
-    /// see [`dfs_core::outboard`]. Any fragment of the chunk has them. An entire chunk needs none.
+    /// see [`dfs_core::outboard`]. The chunk must be replicated. An entire chunk needs none.
     ///
     /// # Errors
     /// `not_found`; `corrupt` with file and offset; `usage` if it is no valid range of the chunk.
@@ -182,33 +180,28 @@ impl ChunkStore {
         if range.is_entire() {
             return Ok(Bytes::new());
         }
-        let handle = self.open_any_fragment(range).await?;
-        if !range.is_valid() || handle.encoding().chunk_len != range.chunk_len {
-            return Err(Reason::Invalid(Invalid::Extent).into());
+        let invalid = || Err(Reason::Invalid(Invalid::Extent).into());
+        if !range.is_valid() || range.chunk.redundancy.is_erasure_coded() {
+            return invalid();
         }
-        Ok(match handle {
-            ChunkHandle::Large(chunk) => chunk.verifier.chunk_outboard().for_range(&range),
-            ChunkHandle::Packed(chunk) => chunk.outboard().for_range(&range),
+        // Wrong bytes give wrong values, which the client notices like wrong bytes of the range.
+        let reader = self.open_read(range.chunk.into()).await?;
+        let reader = reader.verified_by(Verification::Receiver);
+        if reader.chunk_len() != u64::from(range.chunk_len) {
+            return invalid();
+        }
+        let stored = match &reader.handle {
+            ChunkHandle::Large(chunk) => chunk.verifier.chunk_outboard(),
+            ChunkHandle::Packed(chunk) => chunk.outboard(),
             ChunkHandle::Small(bytes, _) => {
+                let bytes = bytes.clone();
                 let hash = move || outboard::from_chunk(&range, &bytes);
-                self.core.env.run_blocking(hash).await
+                return Ok(self.core.env.run_blocking(hash).await);
             }
-        })
-    }
-
-    /// Opens the fragment in which a range starts, or else another one of its chunk.
-    async fn open_any_fragment(&self, range: ChunkRange) -> Result<ChunkHandle> {
-        let chunk = range.chunk;
-        let index = FragmentLayout::new(chunk.redundancy, range.chunk_len).index_at(range.offset);
-        let opened = self.core.open_chunk(chunk.fragment(index)).await;
-        if opened.is_err() && chunk.redundancy.is_erasure_coded() {
-            for id in self.fragments_of(chunk).await? {
-                if let Ok(handle) = self.core.open_chunk(id).await {
-                    return Ok(handle);
-                }
-            }
-        }
-        opened
+        };
+        let groups = stored.align_to_groups(range.bytes());
+        let (before, after) = reader.read_margins(groups, range.bytes()).await?;
+        Ok(stored.for_range(&range, &before, &after))
     }
 
     /// Opens a fragment for streaming.

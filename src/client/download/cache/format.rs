@@ -3,7 +3,7 @@
 //! ```text
 //! segment (8 MiB):  table, padded to 16 KiB | record | record | ...
 //! table:            checksum u64 | `Table` in codec
-//! record:           checksum u64 | chunk hash [32] | offset in the chunk u32 | group
+//! record:           checksum u64 | chunk hash [32] | offset in the chunk u32 | length u32 | group
 //! ```
 //! Integers are little-endian, and a checksum is the XXH3 of what follows it. A table only says where
 //! to look: each read verifies the record, so writes need neither an order nor a sync.
@@ -22,7 +22,7 @@ pub(super) const TABLE_BYTES: usize = 16 << 10;
 /// Records in a segment: as many as fit in its table.
 const RECORDS_MAX: usize = 1_200;
 const CHECKSUM_BYTES: usize = 8;
-const KEY_BYTES: usize = 36;
+const KEY_BYTES: usize = 40;
 /// What a record takes besides its group.
 pub(super) const HEADER_BYTES: usize = CHECKSUM_BYTES + KEY_BYTES;
 
@@ -75,9 +75,9 @@ pub(super) fn decode_record(group: ChunkRange, record: &Bytes) -> Option<Bytes> 
 
 fn key(group: ChunkRange) -> [u8; KEY_BYTES] {
     let mut key = [0; KEY_BYTES];
-    let (hash, offset) = key.split_at_mut(group.chunk.hash.0.len());
-    hash.copy_from_slice(&group.chunk.hash.0);
-    offset.copy_from_slice(&group.offset.to_le_bytes());
+    key[..32].copy_from_slice(&group.chunk.hash.0);
+    key[32..36].copy_from_slice(&group.offset.to_le_bytes());
+    key[36..].copy_from_slice(&group.len.to_le_bytes());
     key
 }
 
@@ -104,7 +104,8 @@ mod tests {
         let record = Bytes::from(encode_record(group, b"data"));
         assert_eq!(decode_record(group, &record).unwrap(), "data");
         let other_chunk = ChunkRange::entire(ChunkHash([2; 32]), 4);
-        for other in [other_chunk, ChunkRange { offset: 1, ..group }] {
+        let shorter = ChunkRange { len: 3, ..group };
+        for other in [other_chunk, shorter, ChunkRange { offset: 1, ..group }] {
             assert_eq!(decode_record(other, &record), None);
         }
         for at in 0..record.len() {

@@ -76,9 +76,17 @@ impl Outboard {
         self.values.concat()
     }
 
-    /// Returns the values with which a reader verifies a valid range of this chunk.
-    pub fn for_range(&self, range: &ChunkRange) -> Bytes {
+    /// Returns the values with which a reader verifies a valid range of this chunk. `before` and
+    /// `after` are the other bytes of the groups that the range cuts, for which no values are stored.
+    pub fn for_range(&self, range: &ChunkRange, before: &[u8], after: &[u8]) -> Bytes {
+        let start = u64::from(range.offset) - before.len() as u64;
         dfs_core::outboard::build(range, |bytes| {
+            for (at, margin) in [(start, before), (range.end(), after)] {
+                if at <= bytes.start && bytes.end <= at + margin.len() as u64 {
+                    let part = &margin[(bytes.start - at) as usize..(bytes.end - at) as usize];
+                    return dfs_core::outboard::chaining_value(bytes.start, part);
+                }
+            }
             let groups = bytes.start / self.group_bytes..bytes.end.div_ceil(self.group_bytes);
             subtree(&self.values[groups.start as usize..groups.end as usize])
         })

@@ -41,8 +41,9 @@ async fn every_fragment_reads_back_and_has_the_outboard_of_any_range() {
                 offset: 7 * GROUP as u32,
                 len: 3 * GROUP as u32,
             };
+            let stored = store.open_read(id).await.unwrap().trailer().unwrap();
             assert_eq!(
-                store.outboard(range).await.unwrap(),
+                stored.outboard.for_range(&range, &[], &[]),
                 outboard::from_chunk(&range, &chunk)
             );
             let sent = fragment.trailer.as_ref().unwrap().encode();

@@ -64,7 +64,10 @@ async fn packed_and_large_chunks_have_the_outboard_that_readers_expect() {
             len,
             ..entire
         };
-        for range in [entire, part(group, 2 * group), part(chunk_len - 5, 5)] {
+        let aligned = [entire, part(group, 2 * group), part(chunk_len - 5, 5)];
+        let cut = [(1, 1), (0, 3), (15, 2), (17, 15), (5, 40), (47, 1)];
+        let cut = cut.map(|(first, count)| part(first * 4_096, count * 4_096));
+        for range in aligned.into_iter().chain(cut) {
             let expected = outboard::from_chunk(&range, &bytes);
             assert_eq!(store.outboard(range).await.unwrap(), expected);
         }

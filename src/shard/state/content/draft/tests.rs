@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::limits::{
     EMBEDDED_BYTES_MAX, FILE_BYTES_MAX, GROUP_BYTES, INDEX_PAGES_MAX, INLINE_BYTES_MAX,
-    PAGE_EXTENTS_MAX,
+    PAGE_EXTENTS_MAX, RANGE_ALIGN_BYTES,
 };
 use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, Extent, PageId, PageRef, Redundancy, Uid};
 use proptest::prelude::*;
@@ -83,8 +83,8 @@ fn sizes(list: &[PageRef]) -> Vec<u16> {
     list.iter().map(|page| page.extents).collect()
 }
 
-/// The model counts in units of half a verification group, so that a cut can be unaligned.
-const UNIT: u64 = GROUP_BYTES / 2;
+/// The model counts in units of an odd multiple of half the alignment, so that a cut can be unaligned.
+const UNIT: u64 = (GROUP_BYTES - RANGE_ALIGN_BYTES) / 2;
 
 /// Where one unit of a file comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
