@@ -19,7 +19,7 @@ use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{
     ChangedRanges, Content, DfsPath, ErasedVersions, FileId, FileInfo, FileVersion, Generation,
-    Inode, Name, PageId, Pages, RewriteInfo, VersionHistory,
+    Inode, Name, PageId, Pages, RewriteInfo, TruncatedSince, VersionHistory,
 };
 
 /// Returns whether two paths, one of which is at this location, are in one directory and one shard.
@@ -233,6 +233,7 @@ fn copy_of(batch: &mut WriteBatch<'_>, source: &FileInfo) -> StepResult<Entry> {
     fields.take::<ChangedRanges>();
     fields.take::<ErasedVersions>();
     fields.take::<Generation>();
+    fields.take::<TruncatedSince>();
     fields.take::<RewriteInfo>();
     fields.take::<VersionBytes>();
     fields.take::<VersionHistory>();

@@ -14,7 +14,13 @@ pub(crate) fn written(
     changes: &AttrChanges,
 ) -> FileInfo {
     let rewritten = before.as_ref().map(|_| reported.ctime);
+    let is_replaced = |file: &&FileInfo| file.generation() != reported.generation;
+    let truncated = before.as_ref().filter(is_replaced);
+    let truncated = truncated.map(FileInfo::after_truncation);
     let mut attrs = before.map_or_else(|| new_attrs(etag.id, reported), |file| file.attrs);
+    if let Some(truncated) = truncated {
+        attrs.extensions.set(&truncated);
+    }
     attrs.extensions.clear_content_fields();
     attrs.extensions.set(&reported.generation);
     set_attrs(&mut attrs, reported, changes);

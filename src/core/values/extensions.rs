@@ -144,6 +144,15 @@ impl Extension for Generation {
     const TAG: u16 = 65;
 }
 
+/// Says that mounts have started all generations after this version, by `O_TRUNC`. Unlike a put, that
+/// changes a file for those who have it open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TruncatedSince(pub FileVersion);
+
+impl Extension for TruncatedSince {
+    const TAG: u16 = 69;
+}
+
 /// The user against whose quota a version or directory counts instead of its owner's: the one who has
 /// written it under a bucket's grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

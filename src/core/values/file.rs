@@ -2,7 +2,7 @@
 
 use crate::values::attrs::{Attrs, Kind};
 use crate::values::etag::ETag;
-use crate::values::extensions::{Extension, Generation, LinkCount};
+use crate::values::extensions::{Extension, Generation, LinkCount, TruncatedSince};
 use crate::values::extent::PageRef;
 use crate::values::ids::{BlobId, ChunkHash, ClusterIncarnation, FileVersion, Uid};
 use crate::values::policy::Compression;
@@ -54,6 +54,19 @@ impl FileInfo {
             version: self.version,
             incarnation: self.incarnation,
         })
+    }
+
+    /// Returns the field of a version by which a mount replaces this one.
+    pub fn after_truncation(&self) -> TruncatedSince {
+        let earlier = self.attrs.extensions.get();
+        earlier.unwrap_or(TruncatedSince(self.generation().version))
+    }
+
+    /// Returns whether `O_TRUNC` has replaced the content of an earlier version, and nothing else has.
+    pub fn is_truncation_of(&self, earlier: &FileInfo) -> bool {
+        let since = self.attrs.extensions.get();
+        self.generation() != earlier.generation()
+            && since.is_some_and(|TruncatedSince(since)| since <= earlier.version)
     }
 
     /// Returns the number of names that the file has; 1 without hard links, and for an old version.

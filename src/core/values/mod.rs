@@ -36,7 +36,7 @@ pub use attrs::{Attrs, Kind, MODE_BITS, SET_ID_BITS};
 pub use etag::{ETag, Precondition, Replacement};
 pub use extensions::{
     AccessTime, ChangedRanges, ChargedTo, ErasedVersions, Extension, Extensions, Generation,
-    ImportedFrom, LinkCount, MultipartUpload, S3Checksum,
+    ImportedFrom, LinkCount, MultipartUpload, S3Checksum, TruncatedSince,
 };
 pub use extent::{ChunkId, ChunkRange, Extent, PageRef};
 pub use feature_level::{Feature, FeatureLevel};

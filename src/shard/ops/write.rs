@@ -25,7 +25,8 @@ use dfs_access::{Acls, Action, STICKY, Subject};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{
     Attrs, ChargedTo, ChunkHash, Extensions, FileId, FileInfo, FileVersion, Generation,
-    ImportedFrom, Kind, MultipartUpload, Precondition, SET_ID_BITS, Timestamp, Xattrs,
+    ImportedFrom, Kind, MultipartUpload, Precondition, SET_ID_BITS, Timestamp, TruncatedSince,
+    Xattrs,
 };
 use dfs_proto::{
     AttrChanges, Body, Data, Edit, Effect, NewLock, NewPublicAcl, OpOutput, Target, Write,
@@ -219,11 +220,14 @@ impl Writer<'_> {
         })
     }
 
+    fn is_from_mount(&self) -> bool {
+        self.caller.posix.is_some_and(|it| !it.is_command)
+    }
+
     /// Returns whether the write takes one of several names from a file. Only an edit and a mount
     /// write through a hard link.
     fn replaces_link(&self) -> bool {
-        let is_from_mount = self.caller.posix.is_some_and(|it| !it.is_command);
-        let writes_through = self.keeps_generation || is_from_mount && !self.takes_over();
+        let writes_through = self.keeps_generation || self.is_from_mount() && !self.takes_over();
         !writes_through && self.current().is_some_and(|file| file.links() > 1)
     }
 
@@ -414,9 +418,14 @@ impl Writer<'_> {
             attrs.extensions.extend(fields);
         }
         let current = self.current();
-        match current.filter(|_| is_edit) {
-            Some(file) => attrs.extensions.set(&file.generation()),
-            None => drop(attrs.extensions.take::<Generation>()),
+        if let Some(file) = current.filter(|_| is_edit) {
+            attrs.extensions.set(&file.generation());
+        } else {
+            attrs.extensions.take::<Generation>();
+            attrs.extensions.take::<TruncatedSince>();
+            if let Some(file) = current.filter(|_| self.is_from_mount()) {
+                attrs.extensions.set(&file.after_truncation());
+            }
         }
 
         let mut file = FileInfo {

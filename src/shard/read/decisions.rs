@@ -15,7 +15,7 @@ use dfs_access::{
 use dfs_core::error::{AccessReason, Error, Reason, Result};
 use dfs_core::types::{
     Attrs, ErasedVersions, FileInfo, FileVersion, Generation, ImportedFrom, LegalHold,
-    PolicyAction, Retention, S3Checksum, Xattrs,
+    PolicyAction, Retention, S3Checksum, TruncatedSince, Xattrs,
 };
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
@@ -221,6 +221,7 @@ impl<'a> PathAccess<'a> {
                 file.version = FileVersion(0);
                 file.attr_changes = 0;
                 file.attrs.extensions.take::<Generation>();
+                file.attrs.extensions.take::<TruncatedSince>();
             }
             file.content_hash = None;
             file.attrs.extensions.clear_content_fields();

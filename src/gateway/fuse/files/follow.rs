@@ -271,8 +271,11 @@ impl Files {
     }
 
     /// Moves the file to the version of `newest`, which was asked for at `started`. If the file must
-    /// keep its version, retires its node id. After a change of generation, the caller sees to the
+    /// keep its version, retires its node id. After `Follow::AnyGeneration`, the caller sees to the
     /// kernel's pages.
+    ///
+    /// A file that another mount has rewritten with `O_TRUNC` moves in any case, but its descriptors
+    /// become stale. That also counts as `Kept`, because no new descriptor may share their pages.
     pub(super) async fn adopt(
         &self,
         file: &OpenFile,
@@ -282,9 +285,19 @@ impl Files {
         started: Duration,
     ) -> dfs_client::Result<Refreshed> {
         content.handle.set_path(newest.path().clone());
+        let generation = content.handle.generation();
+        let versions = newest.info().zip(content.handle.info());
+        let is_truncated = how == Follow::SameGeneration
+            && !content.handle.is_dirty()
+            && versions.is_some_and(|(newest, own)| newest.is_truncation_of(own));
+        let allowed = if is_truncated {
+            Follow::AnyGeneration
+        } else {
+            how
+        };
         let reopen = async { Box::pin(self.open_by_id(file.id.get())).await };
-        let followed = content.handle.follow(newest, how, reopen);
-        let refreshed = self.bounded(followed).await?;
+        let followed = content.handle.follow(newest, allowed, reopen);
+        let mut refreshed = self.bounded(followed).await?;
         let has_moved = content.handle.take_foreign_changes() || refreshed == Refreshed::Moved;
         if has_moved {
             self.cached_pages.remove(&file.inode);
@@ -302,9 +315,12 @@ impl Files {
             }
             view.is_kernel_behind |= view.stat != before;
             view.moves += u64::from(has_moved);
-            // Invalidate the pages only if the size is the same. The kernel drops them itself when
-            // it sees another size.
-            if has_moved && how == Follow::SameGeneration && view.stat.size == before.size {
+            if is_truncated && content.handle.generation() != generation {
+                view.leave_generation();
+                self.invalidate_later(file.inode, &mut view);
+                refreshed = Refreshed::Kept;
+            } else if has_moved && how == Follow::SameGeneration && view.stat.size == before.size {
+                // The kernel drops the pages itself when it sees another size.
                 self.invalidate_later(file.inode, &mut view);
             }
         }
