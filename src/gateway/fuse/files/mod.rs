@@ -9,6 +9,7 @@
 //!
 //! - `attrs`: the attributes of open files, for the handlers in `namespace`
 //! - `open`: open and create; `close`: flush, fsync, release and the unmount
+//! - `second_attempt`: calls that the kernel repeats after ESTALE
 //! - `unknown_caller`: opens from outside the mount's pid namespace
 //! - `timer`: commits files that stay open; `due`: when
 //! - `reclaim`: takes expired locks again; `removed`: files that another client has removed
@@ -40,6 +41,7 @@ mod reclaim;
 mod removed;
 mod retries;
 mod room;
+mod second_attempt;
 mod table;
 mod timer;
 mod unknown_caller;

@@ -128,7 +128,6 @@ impl Files {
         let path = self.inodes.path_by_name(id);
         let opened = self.newest(async { self.open_at(&path?).await });
         let opened = opened.await;
-        let is_free = opened.as_ref().is_err_and(|it| it.is(Reason::NoSuchEntry));
         let (errno, newest) = match opened {
             Ok(newest) if newest.stat.id == id => {
                 if self.inodes.inode_of(id) == inode {
@@ -154,37 +153,9 @@ impl Files {
         };
         if errno == Errno::ESTALE {
             let found = newest.map(|newest| (newest.stat.clone(), Some(newest)));
-            self.retry(caller, inode, place.clone(), found);
-            if is_free && let Some(place) = place {
-                self.retries.note_free(caller.pid, place);
-            }
+            self.retry(caller, inode, place, found);
         }
         Err(errno)
-    }
-
-    /// Returns what a lookup must find, if it is the one between two attempts of the caller's open.
-    pub async fn retried(
-        &self,
-        caller: &Caller,
-        parent: FileId,
-        name: &Name,
-    ) -> Option<Result<Stat>> {
-        let place = (parent, name);
-        if !self.retries.was_free(caller.pid, self.clock(), place) {
-            return self.retries.peek(caller.pid, self.clock(), place).map(Ok);
-        }
-        let path = self.inodes.path(parent).ok()?.join(name).ok()?;
-        let opened = Box::pin(self.newest(self.open_at(&path))).await;
-        // The response does not say whether another directory has taken the path.
-        let is_in_parent = Box::pin(self.inodes.fetch(parent)).await.is_ok()
-            && self.inodes.path(parent).ok() == path.parent();
-        let found = match &opened {
-            _ if !is_in_parent => None,
-            Ok(newest) => Some(Ok(newest.stat.clone())),
-            Err(error) => error.is(Reason::NoSuchEntry).then_some(Err(Errno::ENOENT)),
-        };
-        self.retries.note_lookup(caller.pid, opened.ok());
-        found
     }
 
     /// Prepares the second attempt of an open, and returns the error that makes the kernel start it.
@@ -202,7 +173,7 @@ impl Files {
                 stat,
                 newest: newest.map(Box::new),
             });
-        self.retries.expect(caller.pid, self.clock(), inode, found);
+        (self.retries).expect_open(caller.pid, self.clock(), inode, found);
         Errno::ESTALE
     }
 
@@ -223,7 +194,7 @@ impl Files {
     }
 
     /// Runs a request that opens a file, and records what it shows.
-    async fn newest(
+    pub(super) async fn newest(
         &self,
         open: impl Future<Output = dfs_client::Result<FileHandle>>,
     ) -> dfs_client::Result<Newest> {

@@ -104,8 +104,14 @@ impl Requests {
         let _runtime = self.runtime.enter();
         let _guard = AbortOnPanic;
         let started = self.env.clock.now();
-        let send = move |metrics: &Metrics, result: Result<R::Value, Errno>| {
-            metrics.record(operation, started, result.as_ref().err());
+        let sender = caller.clone();
+        let send = move |requests: &Requests, result: Result<R::Value, Errno>| {
+            let errno = result.as_ref().err();
+            requests.metrics.record(operation, started, errno);
+            if errno == Some(&Errno::ESTALE) {
+                let opens = matches!(operation, "open" | "create");
+                requests.handlers.files.note_stale(&sender, started, opens);
+            }
             reply.send(result);
         };
         let id = request.request_id();
@@ -115,7 +121,7 @@ impl Requests {
         // No wake-up is lost: the task polls again, with its own waker.
         let mut context = Context::from_waker(Waker::noop());
         if let Poll::Ready(result) = handler.as_mut().poll(&mut context) {
-            return send(&self.metrics, result);
+            return send(self, result);
         }
         let requests = self.clone();
         self.waiting.lock().insert(id, (caller.clone(), abandon));
@@ -132,19 +138,19 @@ impl Requests {
         &self,
         caller: &Caller,
         abandon: Abandon,
-        send: impl FnOnce(&Metrics, Result<R::Value, Errno>),
+        send: impl FnOnce(&Requests, Result<R::Value, Errno>),
         mut handler: Pin<Box<impl Future<Output = Result<R::Value, Errno>>>>,
     ) {
         let errno = tokio::select! {
             biased;
             () = self.abandon_all.cancelled() => Errno::ENOTCONN,
             result = &mut handler => {
-                return send(&self.metrics, result.map_err(|errno| self.explain(errno)));
+                return send(self, result.map_err(|errno| self.explain(errno)));
             }
             errno = gives_up(caller, abandon) => errno,
         };
         caller.abandon();
-        send(&self.metrics, Err(errno));
+        send(self, Err(errno));
         if let Ok(references) = handler.await.map(|value| R::references(&value)) {
             references.release(&self.handlers).await;
         }

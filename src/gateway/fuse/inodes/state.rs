@@ -198,6 +198,11 @@ impl Inodes {
         told.is_some_and(|(found, until)| found == Some(id) && at < until)
     }
 
+    /// Returns the cached attributes of what the kernel was last told about a name.
+    pub fn told(&self, dir: FileId, name: &Name) -> Option<Known> {
+        self.locked(|state, now| state.cache.attrs(state.cache.name(dir, name)?.0?, now))
+    }
+
     /// Returns whether this mount has removed or replaced a file that the kernel still remembers.
     pub fn is_removed(&self, id: FileId) -> bool {
         self.state.lock().table.is_removed(id)

@@ -19,19 +19,7 @@ impl Namespace {
             name => name?,
         };
         let dir = self.inodes.file_id(parent);
-        let found = match self.files.retried(caller, dir, &name).await {
-            Some(stat) => {
-                // A rename must not expect the file that the kernel has seen earlier.
-                let stat = stat.inspect_err(|_| self.inodes.expire_name(dir, &name))?;
-                let ttl = Duration::ZERO;
-                let entry_ttl = Duration::ZERO;
-                let known = Known { stat, ttl };
-                LookedUp { known, entry_ttl }
-            }
-            None => (self.inodes.lookup(dir, &name).await)
-                .map_err(|error| errno::report("lookup", &error))?
-                .ok_or(Errno::ENOENT)?,
-        };
+        let found = self.files.look_up(caller, dir, &name).await?;
         Ok(self.entry(dir, &name, found).await)
     }
 
@@ -89,8 +77,14 @@ impl Namespace {
         if let Some(open) = self.files.getattr(inode, handle).await {
             return open;
         }
-        let known = self.inodes.stat(self.inodes.file_id(inode)).await;
-        let mut known = known.map_err(|error| errno::report(call, &error))?;
+        let id = self.inodes.file_id(inode);
+        let mut known = match self.files.just_looked_up(id) {
+            Some(stat) => Known {
+                stat,
+                ttl: Duration::ZERO,
+            },
+            None => (self.inodes.stat(id).await).map_err(|error| errno::report(call, &error))?,
+        };
         // The file may have been opened and written meanwhile.
         self.files.amend(inode, &mut known).await;
         Ok(known)

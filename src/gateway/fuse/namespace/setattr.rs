@@ -2,10 +2,12 @@
 
 use super::state::Namespace;
 use crate::errno::{self, Result};
+use crate::inodes::Known;
 use crate::kernel::{Attr, Caller, SetAttr};
 use dfs_client::types::{FileId, Kind, Precondition};
 use dfs_client::{AttrChanges, Op, OpOutput, PosixOptions};
 use fuser::{Errno, TimeOrNow};
+use std::time::Duration;
 
 impl Namespace {
     /// Changes the attributes of an inode. `files` handles sizes, and what can join a file's next
@@ -39,8 +41,11 @@ impl Namespace {
         {
             return self.getattr(inode, None).await;
         }
-        let output = output?;
+        let Some(output) = self.unless_removed(id, output)? else {
+            return self.getattr(inode, None).await;
+        };
         let mut is_exact = false;
+        let earlier = self.files.just_looked_up(id);
         let amended = inodes.amend(id, |stat| {
             let is_same_version = stat.kind == Kind::Dir || stat.version == output.etag.version.0;
             is_exact = is_same_version && stat.set(&output);
@@ -63,7 +68,16 @@ impl Namespace {
         // An open file may show another version, and have changes of its own.
         let known = match self.files.getattr(inode, None).await {
             Some(open) => open?,
-            None => known.map_err(|error| errno::report("setattr", &error))?,
+            None => match (known, earlier) {
+                (Ok(known), _) => known,
+                // The change is made, and the file was removed since.
+                (Err(_), Some(mut stat)) => {
+                    stat.set(&output);
+                    let ttl = Duration::ZERO;
+                    Known { stat, ttl }
+                }
+                (Err(error), None) => return Err(errno::report("setattr", &error)),
+            },
         };
         Ok(inodes.attr(&known))
     }
@@ -77,7 +91,7 @@ impl Namespace {
         changes: &AttrChanges,
         touch: bool,
     ) -> Result<OpOutput> {
-        let is_by_name = !self.may_be_open(id);
+        let is_by_name = !self.may_be_open(id) && self.files.just_looked_up(id).is_none();
         let request = |path| async move {
             if is_by_name && let Err(error) = self.inodes.path_by_name(id) {
                 return Ok(Err(error));
@@ -100,11 +114,25 @@ impl Namespace {
                 .await;
             output.map(Ok)
         };
-        let output = self.inodes.with_entry(id, request).await.flatten();
+        let output = if self.files.just_looked_up(id).is_some() {
+            self.inodes.with_path(id, request).await
+        } else {
+            self.inodes.with_entry(id, request).await
+        };
+        let output = output.flatten();
         output.map_err(|error| {
             self.inodes.changed(id, None);
             errno::report(call, &error)
         })
+    }
+
+    /// Returns `None` if a change has failed because its file was removed during the system call. That
+    /// counts as a change just before the removal.
+    pub(super) fn unless_removed<T>(&self, id: FileId, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(Errno::ENOENT) if self.files.just_looked_up(id).is_some() => Ok(None),
+            result => result.map(Some),
+        }
     }
 
     /// Returns false if no descriptor can refer to a file. A call on it then came by name, and must not

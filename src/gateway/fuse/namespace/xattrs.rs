@@ -93,7 +93,7 @@ impl Namespace {
             xattrs: Some(Box::new(change)),
             ..AttrChanges::default()
         };
-        self.set_attrs(call, id, &changes, false).await?;
+        self.unless_removed(id, self.set_attrs(call, id, &changes, false).await)?;
         self.inodes.changed(id, None);
         self.files.attrs_changed(id);
         Ok(())
