@@ -13,6 +13,7 @@
 //! | [`name_range`] | the part of a directory that a shard has |
 //! | `transfer`, `xattr` | downloads, trees and syncs; extended attributes and bucket documents |
 //! | [`admin`] | the administrative verbs |
+//! | `rescue` | a mount's rescue copies |
 //! | `view` | defines the JSON form of a wire type |
 //! | `snapshot`, `diff` | snapshots and their schedules; diffs, rollbacks and mirrors |
 //! | [`backup`] | backups and their repositories |
@@ -32,6 +33,7 @@ mod event;
 mod listing;
 mod lock;
 pub mod lock_token;
+mod rescue;
 mod snapshot;
 mod timestamp;
 mod transfer;
@@ -60,6 +62,7 @@ pub use event::{EventJson, Revision, RevisionJson};
 pub use listing::{FindCountJson, FindPageJson, FindTrailer};
 pub use listing::{ListingJson, NotModifiedJson, Trailer, TrashJson, VersionsJson, version_state};
 pub use lock::{ListedLockJson, LockJson, LocksJson, ShownLock, Unlocked, lock_scopes, locks_on};
+pub use rescue::{RescueCopiesJson, RescueCopyJson};
 pub use snapshot::{
     ChosenSnapshotJson, ProtectionJson, ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson,
 };

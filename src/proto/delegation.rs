@@ -117,10 +117,13 @@ pub struct DelegationGrant {
 pub struct TreeValidator(pub [u8; 16]);
 
 /// Marks an atomic [`Mutation`](crate::Mutation) as changes that were queued under a write delegation.
-/// It is rejected with `Reason::DelegationRevoked` once that has ended.
+/// After a revocation it runs like any other request, but keeps its file ids. It is rejected with
+/// `Reason::DelegationRevoked` once the shard has forgotten the delegation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueuedBatch {
     pub token: DelegationToken,
+    /// Ascends from 1. A batch that is not above the last applied one succeeds without effect.
+    pub sequence: u64,
     /// One for each operation.
     pub stamps: Vec<Stamp>,
 }

@@ -35,7 +35,8 @@ use dfs_core::error::{Code, Invalid, Reason, Result};
 use dfs_core::limits::{SESSION_HORIZON_MS, SESSION_ROWS_MAX, SESSION_SLOTS_MAX};
 use dfs_core::types::{OpSeq, SessionId, SessionSlot, ShardTime, Timestamp};
 use dfs_proto::{
-    LockToken, Mutation, Op, OpResult, Rejection, is_deferred, is_rejected, was_redirected,
+    LockToken, Mutation, Op, OpOutput, OpResult, Rejection, is_deferred, is_rejected,
+    was_redirected,
 };
 use dfs_store::KeyspaceRead;
 
@@ -185,7 +186,8 @@ fn execute(
         let mut guard = Guard::new(batch, &request.user, Sender::of(request));
         let admitted = batch.attempt(|batch| queued::admit(batch, request, wall))?;
         let stamps = match admitted {
-            Ok(stamps) => stamps,
+            Ok(Some(stamps)) => stamps,
+            Ok(None) => return Ok(Ok(vec![Ok(OpOutput::UNCHANGED); ops.len()])),
             Err(rejection) => return Ok(Err(Abort { at: 0, rejection })),
         };
         if let Err(rejection) = guard.check_paths(batch, ops.iter())? {

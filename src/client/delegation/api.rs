@@ -2,7 +2,7 @@
 
 use super::guard::DelegationGuard;
 use super::holder::{DelegationOptions, Holder};
-use super::queue::LostChanges;
+use super::losses::LostChanges;
 use super::state::DelegationStats;
 use crate::client::Client;
 use crate::rpc::change::{ChangeRequest, ChangeResponse};
@@ -52,35 +52,55 @@ impl Client {
 }
 
 impl Delegations<'_> {
-    /// Waits until all changes that have returned so far are durable.
+    /// Like [`drain`](Self::drain), and then reports a loss at or below `path`, as `fsync` does.
     ///
     /// # Errors
-    /// `unavailable` at the client's timeout; the changes stay queued. `failed` if any was ever lost.
-    pub async fn flush(self) -> Result<()> {
+    /// Also `failed`, once, if such a change was lost.
+    pub async fn flush(self, path: &DfsPath) -> Result<()> {
         self.drain().await?;
-        self.0.map_or(Ok(()), Holder::ensure_nothing_lost)
+        let report = |holder: &Holder| holder.locked(|state, _| state.losses.report(path));
+        self.0.map_or(Ok(()), report)
     }
 
-    /// Like [`flush`](Self::flush), but also succeeds if the changes were lost.
-    pub(crate) async fn drain(self) -> Result<()> {
+    /// Waits until all changes that have returned so far are durable or lost.
+    ///
+    /// # Errors
+    /// `unavailable` at the client's timeout; the changes stay queued.
+    pub async fn drain(self) -> Result<()> {
         let Some(holder) = self.0 else {
             return Ok(());
         };
         holder.in_time(holder.drain(|_| true)).await
     }
 
-    /// Completes if queued changes are lost. From then on, every change of the client fails.
-    pub async fn lost(self) -> Arc<LostChanges> {
+    /// Completes once [`take_lost`](Self::take_lost) has something to return.
+    pub async fn has_lost(self) {
         match self.0 {
-            Some(holder) => holder.wait_for(|state, _| state.queue.lost.clone()).await,
+            Some(holder) => holder.wait_until(|it| !it.losses.new.is_empty()).await,
             None => std::future::pending().await,
         }
     }
 
-    /// Commits the queue, unless `give_up` completes first, and returns all delegations for good.
-    /// Returns the changes that were lost, now or earlier.
-    pub async fn close(self, give_up: impl Future<Output = ()>) -> Option<Arc<LostChanges>> {
-        let holder = self.0?;
+    /// Returns the changes that were lost since the last call. The files that they have written reject
+    /// further writes until [`allow_writes`](Self::allow_writes).
+    pub fn take_lost(self) -> Vec<Arc<LostChanges>> {
+        let take = |holder: &Holder| holder.locked(|it, _| std::mem::take(&mut it.losses.new));
+        self.0.map_or_else(Vec::new, take)
+    }
+
+    /// Records that no file handle is at a version that was lost with these changes.
+    pub fn allow_writes(self, lost: &LostChanges) {
+        if let Some(holder) = self.0 {
+            holder.locked(|state, _| state.losses.allow_writes(&lost.written()));
+        }
+    }
+
+    /// Commits the queue, and returns all delegations for good. If `give_up` completes first, the
+    /// queued changes are lost.
+    pub async fn close(self, give_up: impl Future<Output = ()>) {
+        let Some(holder) = self.0 else {
+            return;
+        };
         holder.update(|state, _| {
             state.is_closed = true;
             state.leases.end_all();
@@ -90,13 +110,12 @@ impl Delegations<'_> {
             () = holder.drain(|_| true) => {}
             () = give_up => {
                 let cause = Error::unavailable("the cluster did not respond in time");
-                holder.update(|state, _| state.fail_queue(cause.unknown_outcome()));
+                holder.update(|state, _| state.lose(|_| true, cause.unknown_outcome()));
             }
         }
         let returned = holder
             .wait_until(|state| state.leases.held.is_empty() && state.leases.requested.is_empty());
         let _ = tokio::time::timeout(RETURN_WAIT_MAX, returned).await;
-        holder.locked(|state, _| state.queue.lost.clone())
     }
 
     /// Returns a guard of a live delegation that covers `path`, if there is one.

@@ -4,7 +4,7 @@ use super::demand::common_dir;
 use super::holder::Holder;
 use crate::rpc::change::{ChangeRequest, ChangeResponse};
 use crate::rpc::component::Rpc;
-use dfs_core::error::Result;
+use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, GroupId, Precondition};
 use dfs_proto::delegation::{DelegationMode, HolderId};
 use dfs_proto::{LeaseOp, Op, OpOutput, RequestedRole};
@@ -33,7 +33,6 @@ impl Holder {
         if !self.options.write_behind {
             return Ok(None);
         }
-        self.ensure_nothing_lost()?;
         let mut paths = inputs(op);
         let Some(dir) = paths
             .iter()
@@ -63,13 +62,16 @@ impl Holder {
             if state.queue.is_full() {
                 return None;
             }
+            if let Err(error) = state.losses.admit(op) {
+                return Some(Err(error));
+            }
             let was_due = state.queue.is_due();
             let output = state.enqueue(op, role, &delegation, now);
             let needs_sender =
                 output.is_some() && !std::mem::replace(&mut state.queue.has_sender, true);
-            Some((output, needs_sender, !was_due && state.queue.is_due()))
+            Some(Ok((output, needs_sender, !was_due && state.queue.is_due())))
         });
-        let (output, needs_sender, has_become_due) = self.in_time(queued).await?;
+        let (output, needs_sender, has_become_due) = self.in_time(queued).await??;
         if needs_sender {
             self.rpc
                 .env()
@@ -106,13 +108,7 @@ impl Holder {
             if !ops.iter().all(may_overtake_queue) {
                 self.in_time(self.drain(|_| true)).await?;
             }
-            if !ops
-                .iter()
-                .all(|op| matches!(op, Op::Lease(_) | Op::Abort(_)))
-            {
-                self.ensure_nothing_lost()?;
-            }
-            rpc.send_to_shard(shard, change).await
+            self.send_admitted(&rpc, shard, change).await
         };
         let sent = sent.await;
         let results = sent.as_ref().map_or(&[][..], |response| &response.results);
@@ -126,6 +122,34 @@ impl Holder {
             self.locked(|state, now| state.end_change(in_flight.number, ops, results, now));
         }
         sent
+    }
+
+    /// Sends the operations that depend on no lost change. They may be those of several callers.
+    async fn send_admitted(
+        &self,
+        rpc: &Rpc,
+        shard: GroupId,
+        change: &ChangeRequest,
+    ) -> Result<ChangeResponse> {
+        let refused: Vec<(usize, Error)> = self.locked(|state, _| {
+            let ops = change.ops.iter().enumerate();
+            ops.filter_map(|(index, op)| Some((index, state.losses.admit(op).err()?)))
+                .collect()
+        });
+        let Some((_, error)) = refused.first() else {
+            return rpc.send_to_shard(shard, change).await;
+        };
+        if change.atomic || refused.len() == change.ops.len() {
+            return Err(error.clone());
+        }
+        let is_admitted = |index: &usize| refused.iter().all(|it| it.0 != *index);
+        let admitted = Vec::from_iter((0..change.ops.len()).filter(is_admitted));
+        let rest = change.restrict(&admitted);
+        let mut response = Box::pin(rpc.send_to_shard(shard, &rest)).await?;
+        for (index, error) in refused {
+            response.results[index] = Err(error);
+        }
+        Ok(response)
     }
 }
 

@@ -94,8 +94,7 @@ impl Holder {
         let last = self.locked(|state, _| state.queue.last_where(matters));
         if last > 0 {
             self.update(|state, _| state.queue.wanted = state.queue.wanted.max(last));
-            self.wait_until(|state| state.queue.committed >= last || state.queue.lost.is_some())
-                .await;
+            self.wait_until(|state| state.queue.is_past(last)).await;
         }
     }
 
@@ -109,16 +108,5 @@ impl Holder {
                 )
                 .hint("run `dfs status` to see what is down")
             })
-    }
-
-    /// Fails if a queued change was ever lost.
-    pub fn ensure_nothing_lost(&self) -> Result<()> {
-        self.locked(|state, _| {
-            state
-                .queue
-                .lost
-                .as_ref()
-                .map_or(Ok(()), |lost| Err(lost.error()))
-        })
     }
 }

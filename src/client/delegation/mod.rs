@@ -10,7 +10,7 @@
 //! 3. The cache includes the queued changes. A read that it cannot answer first waits for those that
 //!    it could see, so any entry may be evicted at any time.
 //! 4. Every change that is not queued first waits for the queue.
-//! 5. After a queued change is lost, the holder makes no further change.
+//! 5. A queued change never undoes another client's. If it is lost, so are those that depend on it.
 //!
 //! From the top layer down:
 //!
@@ -20,17 +20,20 @@
 //! - `holder`: what these share; `state`: its data, with rules 1 and 2
 //! - `leases`: the delegations held; `demand`: which to ask for; `queue`: the queued changes
 //! - `predict`: the result that a shard will give an operation; `apply`: its effect on the cache
+//! - `conditions`: what a queued operation expects; `losses`: the changes that were rejected
 //! - `tree`: the cache; `footprint`: the paths that an operation changes
 
 mod api;
 mod apply;
 mod changes;
+mod conditions;
 mod demand;
 mod footprint;
 mod guard;
 mod holder;
 mod leases;
 mod lifecycle;
+mod losses;
 mod predict;
 mod queue;
 mod reads;
@@ -41,5 +44,5 @@ mod tree;
 pub use api::Delegations;
 pub(crate) use guard::DelegationGuard;
 pub use holder::DelegationOptions;
-pub use queue::{LostChanges, LostFile};
+pub use losses::{LostChanges, LostFile};
 pub use state::DelegationStats;

@@ -4,35 +4,44 @@ use super::footprint::Footprint;
 use super::leases::Delegation;
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::Error;
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
-use dfs_core::types::{DfsPath, FileId};
 use dfs_proto::delegation::Stamp;
 use dfs_proto::{Op, OpOutput, RequestedRole};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Batches that the queue holds: one in flight, and the next.
 const BATCHES_MAX: usize = 2;
+/// How long a batch should take. A recall then waits about a second, which is not held against the user.
+const BATCH_TIME_MAX: Duration = Duration::from_millis(500);
+/// The size of a batch before any was measured. Two take 8 s on the slowest supported link.
+const BATCH_BYTES_FIRST: usize = 512 << 10;
+/// A smaller batch would take hardly less time.
+const BATCH_BYTES_MIN: usize = 16 << 10;
 
-/// The queue. Its changes are numbered from 1.
-#[derive(Default)]
+/// The queue.
 pub(super) struct Queue {
     changes: VecDeque<QueuedChange>,
     pub bytes: usize,
-    /// The number of the last committed change.
-    pub committed: u64,
+    /// The size of a batch that takes at most `BATCH_TIME_MAX`, as measured.
+    batch_bytes: usize,
+    /// The number of the last change that was queued. They are numbered from 1.
+    pub last: u64,
     /// The number of the last change that a caller waits for.
     pub wanted: u64,
     /// A task is committing the changes.
     pub has_sender: bool,
-    pub lost: Option<Arc<LostChanges>>,
 }
 
 /// One change in the queue.
 #[derive(Clone)]
 pub(super) struct QueuedChange {
+    pub number: u64,
+    /// Together with `check`, it holds only if no other client has changed what it acts on.
     pub op: Op,
+    /// An `Op::Check` that precedes it.
+    pub check: Option<Box<Op>>,
     pub role: RequestedRole,
     pub stamp: Stamp,
     /// What its caller was told.
@@ -43,37 +52,31 @@ pub(super) struct QueuedChange {
     pub delegation: Arc<Delegation>,
 }
 
-/// The queued changes that could not be committed. The cluster has all earlier ones.
-#[derive(Debug)]
-pub struct LostChanges {
-    /// Why. With `may_have_happened`, the cluster may have some of the first ones too.
-    pub cause: Error,
-    /// In the order of their calls, each with the entry that it changes.
-    pub ops: Vec<(FileId, Op)>,
-    /// The last content of each file that they wrote and did not remove or empty.
-    pub files: Vec<LostFile>,
-}
-
-/// A content that only a queue has held.
-#[derive(Debug, PartialEq, Eq)]
-pub struct LostFile {
-    /// The file's id, which the cluster may not know.
-    pub id: FileId,
-    /// Its path after all queued renames.
-    pub path: DfsPath,
-    /// All its bytes.
-    pub content: Bytes,
-}
-
 impl Queue {
+    pub fn new() -> Queue {
+        Queue {
+            changes: VecDeque::new(),
+            bytes: 0,
+            batch_bytes: BATCH_BYTES_FIRST,
+            last: 0,
+            wanted: 0,
+            has_sender: false,
+        }
+    }
+
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &QueuedChange> {
         self.changes.iter()
     }
 
     /// Returns the number of the last change that matches; 0 if none does.
     pub fn last_where(&self, matches: impl Fn(&QueuedChange) -> bool) -> u64 {
-        let index = self.changes.iter().rposition(matches);
-        index.map_or(0, |index| self.committed + 1 + index as u64)
+        let found = self.changes.iter().rfind(|change| matches(change));
+        found.map_or(0, |change| change.number)
+    }
+
+    /// Returns whether the changes up to this one have left the queue.
+    pub fn is_past(&self, number: u64) -> bool {
+        self.changes.front().is_none_or(|it| it.number > number)
     }
 
     /// Returns whether a new change must wait.
@@ -83,100 +86,107 @@ impl Queue {
 
     /// Returns whether the next batch should be sent without waiting for further changes.
     pub fn is_due(&self) -> bool {
-        self.wanted > self.committed || self.has_batches(1)
+        !self.is_past(self.wanted) || self.has_batches(1)
     }
 
     fn has_batches(&self, count: usize) -> bool {
-        self.changes.len() >= count * BATCH_ITEMS_MAX || self.bytes >= count * BATCH_BYTES_MAX
+        self.changes.len() >= count * BATCH_ITEMS_MAX || self.bytes >= count * self.batch_bytes
     }
 
     pub fn push(&mut self, change: QueuedChange) {
         self.bytes += change.bytes();
+        self.last = change.number;
         self.changes.push_back(change);
     }
 
     /// Returns the first changes, up to `limit`, that fit in one request under one delegation and role.
     pub fn next_batch(&self, limit: usize) -> Vec<QueuedChange> {
         let mut bytes = 0;
+        let mut ops = 0;
         let fits = |change: &&QueuedChange| {
+            let first = &self.changes[0];
             bytes += change.bytes();
-            bytes <= BATCH_BYTES_MAX
-                && change.role == self.changes[0].role
-                && Arc::ptr_eq(&change.delegation, &self.changes[0].delegation)
+            ops += change.ops().count();
+            (bytes <= self.batch_bytes || change.number == first.number)
+                && ops <= BATCH_ITEMS_MAX
+                && change.role == first.role
+                && Arc::ptr_eq(&change.delegation, &first.delegation)
         };
         self.iter().take(limit).take_while(fits).cloned().collect()
     }
 
-    /// Records that the first change is committed.
-    pub fn pop(&mut self) {
-        if let Some(change) = self.changes.pop_front() {
+    /// Records that the changes up to `number` are committed, and how long their batch has taken.
+    pub fn pop(&mut self, number: u64, took: Duration) {
+        let before = self.bytes;
+        while let Some(change) = self.changes.pop_front_if(|it| it.number <= number) {
             self.bytes -= change.bytes();
-            self.committed += 1;
         }
+        self.batch_bytes = next_batch_bytes(self.batch_bytes, before - self.bytes, took);
     }
 
-    /// Gives up all changes, if there are any.
-    pub fn fail(&mut self, cause: Error) {
-        let mut files: Vec<LostFile> = Vec::new();
-        let mut ops = Vec::new();
-        for QueuedChange {
-            op,
-            output,
-            content,
-            ..
-        } in self.changes.drain(..)
-        {
-            let id = output.etag.id;
-            match (&op, op.path()) {
-                (Op::Rename { from, to, .. }, _) => {
-                    files.retain(|file| file.path != *to);
-                    files.iter_mut().for_each(|file| file.follow(from, to));
-                }
-                (Op::Write(_) | Op::Remove { .. }, Some(path)) => {
-                    files.retain(|file| file.id != id);
-                    let path = path.clone();
-                    let content = content.filter(|content| !content.is_empty());
-                    files.extend(content.map(|content| LostFile { id, path, content }));
-                }
-                _ => {}
+    /// Removes the changes that match, and those that depend on them. Returns them in order.
+    pub fn remove(&mut self, matches: impl Fn(&QueuedChange) -> bool) -> Vec<QueuedChange> {
+        let mut removed: Vec<QueuedChange> = Vec::new();
+        for change in std::mem::take(&mut self.changes) {
+            if matches(&change) || removed.iter().any(|earlier| change.depends_on(earlier)) {
+                self.bytes -= change.bytes();
+                removed.push(change);
+            } else {
+                self.changes.push_back(change);
             }
-            ops.push((id, op));
         }
-        self.bytes = 0;
-        if !ops.is_empty() {
-            self.lost = Some(Arc::new(LostChanges { cause, ops, files }));
-        }
+        removed
     }
 }
 
 impl QueuedChange {
+    /// Returns the operations to send.
+    pub fn ops(&self) -> impl Iterator<Item = &Op> {
+        self.check.as_deref().into_iter().chain([&self.op])
+    }
+
     /// An append holds more memory than it sends.
     fn bytes(&self) -> usize {
         codec::encoded_len(&self.op).max(self.content.as_ref().map_or(0, Bytes::len))
     }
-}
 
-impl LostFile {
-    fn follow(&mut self, from: &DfsPath, to: &DfsPath) {
-        if self.path.is_at_or_below(from)
-            && let Ok(path) = DfsPath::parse(&format!(
-                "{to}{}",
-                &self.path.as_str()[from.as_str().len()..]
-            ))
-        {
-            self.path = path;
-        }
+    /// Returns whether it acts on the entry of an earlier change or below it, or moves or removes an
+    /// ancestor of that.
+    fn depends_on(&self, earlier: &QueuedChange) -> bool {
+        let only_sets_attrs = matches!(self.op, Op::SetAttrs { .. });
+        self.footprints.iter().any(|own| {
+            earlier.footprints.iter().any(|other| {
+                own.path.is_at_or_below(&other.path)
+                    || !only_sets_attrs && other.path.is_at_or_below(&own.path)
+            })
+        })
     }
 }
 
-impl LostChanges {
-    /// Returns the error of every later change and flush.
-    pub fn error(&self) -> Error {
-        let message = format!(
-            "{} of the queued changes could not be committed ({})",
-            self.ops.len(),
-            self.cause.message
-        );
-        Error::failed(message).hint("the mount's log lists them and names the saved copies; mount again to continue writing")
+/// Returns the size of the next batches, after one of `sent` bytes. It grows only if it was needed.
+fn next_batch_bytes(limit: usize, sent: usize, took: Duration) -> usize {
+    let next = if took > BATCH_TIME_MAX {
+        (sent as f64 * BATCH_TIME_MAX.div_duration_f64(took)) as usize
+    } else if 2 * took <= BATCH_TIME_MAX {
+        limit.max(2 * sent)
+    } else {
+        limit
+    };
+    next.clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_size_of_a_batch_settles_at_what_the_link_moves_in_time() {
+        for bytes_per_ms in [100, 2_000, 1_000_000] {
+            let took = |bytes: usize| Duration::from_millis((bytes / bytes_per_ms) as u64 + 1);
+            let next = |limit, _| next_batch_bytes(limit, limit, took(limit));
+            let limit = (0..8).fold(BATCH_BYTES_FIRST, next);
+            assert!(took(limit) <= BATCH_TIME_MAX, "{bytes_per_ms}");
+            assert!(limit == BATCH_BYTES_MAX || 2 * took(limit) > BATCH_TIME_MAX);
+        }
     }
 }

@@ -1,9 +1,11 @@
 //! Pure: the state of a holder, and the rules for what enters its cache.
 
 use super::apply::{apply, content_after};
+use super::conditions::conditional;
 use super::demand::Demand;
 use super::footprint::Footprint;
 use super::leases::{Delegation, Leases};
+use super::losses::Losses;
 use super::predict::Predictor;
 use super::queue::{Queue, QueuedChange};
 use super::tree::{Node, Tree};
@@ -36,6 +38,8 @@ pub struct DelegationStats {
     pub queued_bytes: u64,
     /// Batches of queued changes that were committed.
     pub batches: u64,
+    /// Queued changes that were committed with another result than predicted, as after a revocation.
+    pub replayed_changes: u64,
     /// Queued changes that could not be committed.
     pub lost_changes: u64,
 }
@@ -47,6 +51,7 @@ pub(super) struct State {
     pub leases: Leases,
     pub demands: BTreeMap<DelegationMode, Demand>,
     pub queue: Queue,
+    pub losses: Losses,
     /// Only its counters are kept up to date.
     pub stats: DelegationStats,
     /// The client asks for no further delegation.
@@ -84,7 +89,8 @@ impl State {
             tree: Tree::default(),
             leases: Leases::default(),
             demands: BTreeMap::new(),
-            queue: Queue::default(),
+            queue: Queue::new(),
+            losses: Losses::default(),
             stats: DelegationStats::default(),
             is_closed: false,
             changes: BTreeMap::new(),
@@ -279,7 +285,7 @@ impl State {
             .iter()
             .next()
             .is_some_and(|it| it.delegation.grant.token.shard != shard);
-        if has_other_shard || footprints.iter().any(is_blocked) {
+        if has_other_shard || self.losses.is_full() || footprints.iter().any(is_blocked) {
             return None;
         }
         let lease = self
@@ -305,6 +311,7 @@ impl State {
             lease.is_ending = lease.file_ids.is_empty();
         }
         self.last_time = time;
+        let (sent, check) = conditional(op, &self.tree);
         if apply(
             &mut self.tree,
             &delegation.grant,
@@ -318,7 +325,9 @@ impl State {
         }
         footprints.iter().for_each(|it| self.note_in_reads(it));
         self.queue.push(QueuedChange {
-            op: op.clone(),
+            number: self.queue.last + 1,
+            op: sent,
+            check,
             role,
             stamp: Stamp { time, file_id },
             output,
@@ -329,10 +338,11 @@ impl State {
         Some(output)
     }
 
-    /// Gives up the queued changes, and the cache that shows them (rule 5).
-    pub fn fail_queue(&mut self, cause: Error) {
-        self.stats.lost_changes += self.queue.iter().len() as u64;
-        self.queue.fail(cause);
+    /// Gives up the queued changes that match, their dependants, and the cache that shows them (rule 5).
+    pub fn lose(&mut self, matches: impl Fn(&QueuedChange) -> bool, cause: Error) {
+        let changes = self.queue.remove(matches);
+        self.stats.lost_changes += changes.len() as u64;
+        self.losses.add(changes, cause);
         self.leases.end_all();
         self.tree = Tree::default();
     }

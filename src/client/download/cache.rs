@@ -64,6 +64,8 @@ pub struct CacheStats {
 pub(crate) enum Purpose {
     /// A program waits for just these bytes.
     Read,
+    /// The same, and it is not expected to read on from there.
+    RandomRead,
     ReadAhead,
     /// A handle needs them for its changes, usually together with many others.
     Edit,
@@ -137,7 +139,8 @@ impl ChunkCache {
         purpose: Purpose,
         fetch: impl Fn(ChunkRange) -> F,
     ) -> Result<Vec<Bytes>> {
-        let is_small = wanted.len() <= SMALL_READ_BYTES_MAX && purpose != Purpose::ReadAhead;
+        let is_random = matches!(purpose, Purpose::RandomRead | Purpose::Edit);
+        let is_small = is_random && wanted.len() <= SMALL_READ_BYTES_MAX;
         let offset = u64::from(range.offset);
         let wanted = offset + wanted.start as u64..offset + wanted.end as u64;
         let mut loaded = range;
@@ -318,11 +321,13 @@ mod tests {
             Ok(vec![slice(&chunk, groups(0, 1), part)])
         };
         for wanted in [5_000..5_010, 4_096..8_192, 9_000..9_001, 60_000..61_000] {
-            let read = cache.read(groups(0, 1), wanted.clone(), Purpose::Read, &fetch);
+            let read = cache.read(groups(0, 1), wanted.clone(), Purpose::RandomRead, &fetch);
             assert_eq!(read.await.unwrap(), [chunk.slice(wanted)]);
         }
         let cut = groups(0, 1).around(8_192..20_480, 1);
-        let read = cache.read(cut, 0..12_288, Purpose::Read, &fetch).await;
+        let read = cache
+            .read(cut, 0..12_288, Purpose::RandomRead, &fetch)
+            .await;
         assert_eq!(read.unwrap(), [chunk.slice(8_192..20_480)]);
         assert_eq!(*requests.lock(), [4_096..8_192, 0..GROUP_BYTES]);
     }

@@ -51,6 +51,11 @@ impl ReadAhead {
         self.window_bytes
     }
 
+    /// Returns whether the last read has followed the one before it.
+    pub(super) fn is_sequential(&self) -> bool {
+        self.window_bytes > 0
+    }
+
     /// Returns whether reads have been sequential for long enough to open the window fully.
     pub(super) fn is_scanning(&self) -> bool {
         self.window_bytes > 0 && self.window_bytes == self.window_bytes_max

@@ -112,7 +112,7 @@ impl Fetcher<'_> {
         source: &ChunkSource,
         purpose: Purpose,
     ) -> Result<Vec<Bytes>> {
-        let mut sink = GroupSink::new(purpose != Purpose::Read);
+        let mut sink = GroupSink::new(matches!(purpose, Purpose::ReadAhead | Purpose::Edit));
         // Boxed, so that a read from the cache does not pay for the size of this future.
         self.fetch(source, &mut sink, &mut |_| {}).boxed().await?;
         Ok(sink.into_groups())

@@ -97,12 +97,18 @@ impl Reader {
         })
     }
 
-    /// Records a positional read, and streams what is likely to be read next into the cache.
-    pub(crate) fn read_ahead_of(self: &Arc<Self>, read: &Range<u64>) {
-        let ahead = self.read_ahead.lock().after(read);
+    /// Records a positional read, and streams what is likely to be read next into the cache. Returns the
+    /// purpose of that read. As in Linux, one at the start of the file is taken for sequential.
+    pub(crate) fn read_ahead_of(self: &Arc<Self>, read: &Range<u64>) -> Purpose {
+        let mut window = self.read_ahead.lock();
+        let ahead = window.after(read);
+        if read.start > 0 && !window.is_sequential() {
+            return Purpose::RandomRead;
+        }
+        drop(window);
         let bytes = ahead.start..ahead.end.min(self.version.file.size);
         if bytes.is_empty() {
-            return;
+            return Purpose::Read;
         }
         let window = ReadAhead::fixed(ahead.end - ahead.start);
         let mut read = OrderedRead::new(self.clone(), bytes, window, Purpose::ReadAhead);
@@ -110,6 +116,7 @@ impl Reader {
         let task = async move { while let Ok(Some(_)) = read.next().await {} };
         let env = self.version.client.env();
         env.spawn.spawn("read-ahead", task.boxed());
+        Purpose::Read
     }
 
     /// Evicts what a scan has just read, if the file is larger than the cache. The scan then reuses a

@@ -1,12 +1,14 @@
 //! A buffer of written bytes, in the order of their arrival. It is filled, then sealed, and perhaps
 //! spilled. Any task may do the last two, so an idle handle cannot keep memory from a busy one.
 
+use crate::api::error::is_transient_or_offline;
+use crate::handle::overflow::{Overflow, OverflowRange};
 use crate::handle::place::{Place, Spilled};
 use crate::transfer::memory::{MemoryPermit, MemoryShare, PooledBuffer};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use futures::FutureExt;
-use futures::future::Shared;
+use futures::future::{Either, Shared};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -14,6 +16,7 @@ use tokio::sync::oneshot;
 /// Written bytes. Once it is sealed, they never change.
 pub(super) struct Buffer {
     place: Arc<Place>,
+    overflow: Option<Arc<Overflow>>,
     state: Mutex<State>,
 }
 
@@ -22,6 +25,8 @@ enum State {
     Open(MemoryPermit, PooledBuffer),
     Sealed(MemoryPermit, Bytes, Option<Spilling>),
     Spilled(Arc<Spilled>),
+    /// The cluster has refused the bytes.
+    Local(Arc<OverflowRange>),
     /// Only while the state is locked.
     Changing,
 }
@@ -45,10 +50,19 @@ pub(super) enum Pushed {
 
 impl Buffer {
     /// Returns an open buffer with the capacity of `permit`.
-    pub(super) fn new(place: Arc<Place>, memory: &MemoryShare, permit: MemoryPermit) -> Buffer {
+    pub(super) fn new(
+        place: Arc<Place>,
+        memory: &MemoryShare,
+        permit: MemoryPermit,
+        overflow: Option<Arc<Overflow>>,
+    ) -> Buffer {
         let block = memory.buffer(permit.bytes() as usize);
         let state = Mutex::new(State::Open(permit, block));
-        Buffer { place, state }
+        Buffer {
+            place,
+            overflow,
+            state,
+        }
     }
 
     /// Adds the first bytes of `data`. The buffer is full at `bytes_max`.
@@ -93,7 +107,7 @@ impl Buffer {
     pub(super) fn memory_bytes(&self) -> u64 {
         match &*self.state.lock() {
             State::Open(permit, _) | State::Sealed(permit, ..) => permit.bytes(),
-            State::Spilled(_) | State::Changing => 0,
+            State::Spilled(_) | State::Local(_) | State::Changing => 0,
         }
     }
 
@@ -114,8 +128,8 @@ impl Buffer {
     }
 
     /// Seals the buffer and spills it in the background, unless that is in progress. `None`: it is
-    /// spilled. The bytes leave memory only once the shard refers to their chunks; after a failure
-    /// they stay.
+    /// spilled. The bytes leave memory only once the shard refers to their chunks, or has refused
+    /// them and they are in the overflow file. After any other failure they stay.
     pub(super) fn spill(self: &Arc<Self>) -> Option<Spilling> {
         let (done, outcome) = oneshot::channel();
         let (bytes, spilling) = {
@@ -130,33 +144,62 @@ impl Buffer {
         };
         let buffer = self.clone();
         let task = async move {
-            let spilled = buffer.place.spill(bytes).await;
-            let _ = done.send(buffer.end_spill(spilled));
+            let stored = buffer.store(bytes).await;
+            let _ = done.send(buffer.end_spill(stored));
         };
         let env = self.place.client.env();
         env.spawn.spawn("spill", Box::pin(task));
         Some(spilling)
     }
 
-    fn end_spill(&self, spilled: Result<Spilled>) -> Result<()> {
+    async fn store(&self, bytes: Bytes) -> Result<State> {
+        let refusal = match self.place.spill(bytes.clone()).await {
+            Ok(spilled) => return Ok(State::Spilled(Arc::new(spilled))),
+            Err(error) => error,
+        };
+        let overflow = self.overflow.clone();
+        let Some(overflow) = overflow.filter(|_| !is_transient_or_offline(&refusal)) else {
+            return Err(refusal);
+        };
+        *self.place.refusal.lock() = Some(refusal.clone());
+        let env = self.place.client.env();
+        match env.run_blocking(move || overflow.store(&bytes)).await {
+            Ok(range) => Ok(State::Local(Arc::new(range))),
+            Err(error) => {
+                tracing::warn!(%error, "cannot move refused writes to the local disk");
+                Err(refusal)
+            }
+        }
+    }
+
+    fn end_spill(&self, stored: Result<State>) -> Result<()> {
         let mut state = self.state.lock();
         if let State::Sealed(_, _, spilling) = &mut *state {
             *spilling = None;
         }
-        *state = State::Spilled(Arc::new(spilled?));
+        *state = stored?;
         Ok(())
     }
 
     /// Returns `len` bytes from `at` on, in consecutive parts.
     pub(super) async fn read(&self, at: u64, len: u64) -> Result<Vec<Bytes>> {
         let wanted = at as usize..(at + len) as usize;
-        let spilled = match &*self.state.lock() {
+        let stored = match &*self.state.lock() {
             State::Open(_, block) => return Ok(vec![Bytes::copy_from_slice(&block.bytes[wanted])]),
             State::Sealed(_, bytes, _) => return Ok(vec![bytes.slice(wanted)]),
-            State::Spilled(spilled) => spilled.clone(),
+            State::Spilled(spilled) => Either::Left(spilled.clone()),
+            State::Local(range) => Either::Right(range.clone()),
             State::Changing => unreachable!("the state is locked while it changes"),
         };
-        self.place.read(&spilled, at, len).await
+        match stored {
+            Either::Left(spilled) => self.place.read(&spilled, at, len).await,
+            Either::Right(range) => {
+                let env = self.place.client.env();
+                let read = env.run_blocking(move || range.read(at, len as usize)).await;
+                let failed = |e| Error::failed(format!("cannot read the overflow file ({e})"));
+                Ok(vec![read.map_err(failed)?])
+            }
+        }
     }
 }
 

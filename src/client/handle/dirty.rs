@@ -3,6 +3,7 @@
 
 use crate::api::error::is_transient_or_offline;
 use crate::handle::buffer::{Buffer, Pushed, Spilling};
+use crate::handle::overflow::Overflow;
 use crate::handle::pieces::Piece;
 use crate::handle::place::Place;
 use crate::transfer::memory::{MemoryPermit, MemoryPool, MemoryShare};
@@ -11,7 +12,8 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, CHUNK_BYTES_DEFAULT, KIB};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
-use std::sync::{Arc, Weak};
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -44,6 +46,7 @@ struct Shared {
     gathering: MemoryShare,
     embedding: MemoryShare,
     pacer: Arc<Pacer>,
+    overflow: OnceLock<Arc<Overflow>>,
 }
 
 /// The buffer that a handle is filling.
@@ -66,7 +69,16 @@ impl DirtyBuffers {
             gathering: pool.add_share("commit", GATHERED_BYTES_MAX),
             embedding: MemoryShare::new(EMBEDDING_BYTES_MAX),
             pacer: Arc::new(Pacer::new(bytes, None)),
+            overflow: OnceLock::new(),
         }))
+    }
+
+    /// Keeps up to `bytes_max` of what the cluster refuses to take in a file without a name in `dir`, so
+    /// that one handle's full quota stops no other. Only the first call has an effect.
+    #[must_use]
+    pub fn with_overflow(self, dir: PathBuf, bytes_max: u64) -> DirtyBuffers {
+        (self.0.overflow).get_or_init(|| Arc::new(Overflow::new(dir, bytes_max)));
+        self
     }
 
     /// Returns the bytes of memory in use now.
@@ -111,7 +123,8 @@ impl DirtyBuffers {
                         .clamp(BUFFER_BYTES_MIN, bytes_max)
                 };
                 let permit = self.acquire(capacity, timeout).await?;
-                let buffer = Buffer::new(place.clone(), &self.0.memory, permit);
+                let overflow = self.0.overflow.get().cloned();
+                let buffer = Buffer::new(place.clone(), &self.0.memory, permit, overflow);
                 filling.buffer = Some(self.register(buffer));
                 continue;
             };

@@ -11,12 +11,13 @@ use crate::handle::mapping::StalePages;
 use crate::handle::options::HandleOptions;
 use crate::handle::place::Place;
 use crate::handle::slice::FileSlice;
+use crate::handle::source::ContentSource;
 use crate::handle::version::Version;
 use crate::upload::pipeline::spool::SpoolOptions;
 use crate::upload::pipeline::uploader::Uploader;
 use crate::version::OpenVersion;
 use bytes::Bytes;
-use dfs_core::error::Result;
+use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, ETag, FileId, FileInfo, Generation};
 use dfs_proto::{AttrChanges, RequestedRole};
 use futures::future::BoxFuture;
@@ -223,6 +224,27 @@ impl FileHandle {
     /// Returns the ranges with uncommitted changes, in order.
     pub fn dirty_ranges(&self) -> Vec<std::ops::Range<u64>> {
         self.content.dirty_ranges()
+    }
+
+    /// Returns how many of the first bytes of the version no truncation has removed.
+    pub fn kept_bytes(&self) -> u64 {
+        self.content.kept()
+    }
+
+    /// Returns whether any of these bytes may have to be fetched.
+    pub fn needs_cluster(&self, bytes: std::ops::Range<u64>) -> bool {
+        let mut pieces = self.content.pieces(bytes).into_iter();
+        pieces.any(|piece| match piece.source {
+            ContentSource::Hole => false,
+            ContentSource::Buffer(buffer) => buffer.spilled().is_some(),
+            ContentSource::Version(_) => true,
+        })
+    }
+
+    /// Returns why the cluster has refused written bytes since the last call. They are in the
+    /// [overflow file](crate::DirtyBuffers::with_overflow), and further writes would only fill that.
+    pub fn take_refusal(&mut self) -> Option<Error> {
+        self.place.refusal.lock().take()
     }
 
     /// Returns whether [`replace`](FileHandle::replace) is the only change of the content.

@@ -16,7 +16,7 @@
 //! - `outcome`: records the reply; `rebase`: moves the handle to a newer version
 //! - `content`: what it holds, as `pieces` of each `source`; `slice`: a snapshot of a range
 //! - `mapping`: what the pages of a mapping may show since the handle has moved
-//! - `buffer`: written bytes; `dirty`: when they are spilled; `place`: where to
+//! - `buffer`: written bytes; `dirty`: when they are spilled; `place`: where to; `overflow`: or else
 //! - `version`: a committed version, which `download::reader` reads
 
 mod buffer;
@@ -29,6 +29,7 @@ mod in_flight;
 mod mapping;
 mod options;
 mod outcome;
+mod overflow;
 mod pieces;
 mod place;
 mod plan;

@@ -27,6 +27,8 @@ pub(super) struct Place {
     pub(super) client: Client,
     pub(super) spools: SpoolOptions,
     pub(super) cache: ChunkCache,
+    /// Why the cluster has last refused a buffer, until the writer is told.
+    pub(super) refusal: Mutex<Option<Error>>,
     path: Mutex<DfsPath>,
     /// Where the latest change of the file ends.
     change_end: AtomicU64,
@@ -52,6 +54,7 @@ impl Place {
             client: client.clone(),
             spools,
             cache,
+            refusal: Mutex::default(),
             path: Mutex::new(path.clone()),
             change_end: AtomicU64::new(0),
             spool: tokio::sync::Mutex::default(),

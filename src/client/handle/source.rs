@@ -81,9 +81,10 @@ impl Piece<ContentSource> {
                 ContentSource::Buffer(buffer) => buffer.read(at, len).await,
                 ContentSource::Version(version) => {
                     let reader = version.reader().await?;
-                    if purpose == Purpose::Read {
-                        reader.read_ahead_of(&(at..at + len));
-                    }
+                    let purpose = match purpose {
+                        Purpose::Read => reader.read_ahead_of(&(at..at + len)),
+                        other => other,
+                    };
                     let parts = reader.read_for(purpose, at..at + len).await?;
                     if purpose == Purpose::Read {
                         reader.drop_behind(at..at + len);

@@ -93,7 +93,7 @@ impl ChangeRequest {
 
     /// Returns the same request under the same id, but with only the operations at these ascending
     /// indices. The others are skipped.
-    pub(super) fn restrict(&self, indices: &[usize]) -> ChangeRequest {
+    pub(crate) fn restrict(&self, indices: &[usize]) -> ChangeRequest {
         let mut part = self.select(indices).under(&self.ids, &self.step);
         let own = std::mem::replace(&mut part.ops, vec![Op::Skip; self.ops.len()]);
         for (index, op) in indices.iter().zip(own) {

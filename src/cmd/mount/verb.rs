@@ -1,6 +1,6 @@
 //! `dfs mount`: connects, mounts, prints the ready line, and unmounts on a signal.
 
-use super::daemon;
+use super::{conflicts, daemon};
 use crate::args::paths;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::{Context, env_var};
@@ -11,7 +11,7 @@ use dfs_core::config::units::{exact_size, parse_size};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::DfsPath;
-use dfs_gateway_fuse::{Mount, MountOptions, MountPoint};
+use dfs_gateway_fuse::{Mount, MountOptions, MountPoint, RescueDirs};
 use dfs_json::MountReadyJson;
 use futures::FutureExt;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,10 @@ dfs mount --daemon /projects ~/projects
 fusermount3 -u ~/projects
 
 # As root, let all local users read the whole cluster
-dfs mount --read-only --allow-other / /mnt/dfs";
+dfs mount --read-only --allow-other / /mnt/dfs
+
+# List the writes that the cluster has not taken
+dfs mount --conflicts";
 
 /// Mount a directory as a local file system
 ///
@@ -84,6 +87,17 @@ pub struct Args {
     /// (default: 128MiB)
     #[arg(long, value_name = "SIZE", value_parser = parse_dirty_size)]
     dirty_size: Option<u64>,
+    /// Mount nothing, and list your rescue copies on this machine: writes that the cluster has not
+    /// taken. For root, list those of all users
+    #[arg(long, conflicts_with_all = ["remote", "mount_point", "daemon"])]
+    conflicts: bool,
+    /// Keep rescue copies in DIR/UID (default: ~/.local/state/dfs/conflicts, and those of other users
+    /// in /var/lib/dfs-conflicts/UID)
+    #[arg(long, value_name = "DIR", value_parser = paths::local())]
+    conflicts_dir: Option<PathBuf>,
+    /// Refuse the writes of a local user whose rescue copies take this much space (default: 10GiB)
+    #[arg(long, value_name = "SIZE", value_parser = parse_conflicts_size)]
+    conflicts_size: Option<u64>,
     /// Return once the mount is ready, and keep serving it in the background
     #[arg(long)]
     pub daemon: bool,
@@ -91,21 +105,24 @@ pub struct Args {
     #[arg(long, value_name = "FILE", requires = "daemon", value_parser = paths::local())]
     log_file: Option<PathBuf>,
     /// Remote directory
-    #[arg(value_name = "REMOTE", value_parser = paths::remote())]
-    remote: String,
+    #[arg(value_name = "REMOTE", value_parser = paths::remote(), required_unless_present = "conflicts")]
+    remote: Option<String>,
     /// Local directory
-    #[arg(value_name = "MOUNTPOINT", value_parser = paths::local())]
-    mount_point: PathBuf,
+    #[arg(value_name = "MOUNTPOINT", value_parser = paths::local(), required_unless_present = "conflicts")]
+    mount_point: Option<PathBuf>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let options = mount_options(&args, cx)?;
+    let (Some(remote), Some(mount_point)) = (&args.remote, &args.mount_point) else {
+        return conflicts::list(&rescue_dirs(&args)?, cx);
+    };
+    let options = mount_options(&args, remote, cx)?;
     // One future for all steps, so that no signal falls between two of them.
     let stop = stop_signal().shared();
     let (point, mount) = tokio::select! {
         biased;
         () = stop.clone() => return Err(Error::new(Code::Interrupted, "interrupted").into()),
-        prepared = prepare(&args.mount_point, options, cx) => prepared?,
+        prepared = prepare(mount_point, options, cx) => prepared?,
     };
     let log = args.daemon.then(|| daemon::open_log(args.log_file));
     let log = log.transpose()?;
@@ -114,7 +131,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         if let Some(log) = &log {
             daemon::leave_terminal(log);
         }
-        tracing::info!("{path}: mounted {}", args.remote);
+        tracing::info!("{path}: mounted {remote}");
         show_ready(cx, &path);
     };
     let second_signal = stop.clone().then(|()| stop_signal());
@@ -123,15 +140,23 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     Ok(())
 }
 
-fn mount_options(args: &Args, cx: &Context) -> Result<MountOptions> {
+fn rescue_dirs(args: &Args) -> Result<RescueDirs> {
+    let chosen = args.conflicts_dir.as_deref().map(absolute).transpose()?;
+    Ok(RescueDirs::new(chosen, state_dir(&env_var)))
+}
+
+/// A daemon leaves its working directory.
+fn absolute(path: &Path) -> Result<PathBuf> {
+    std::path::absolute(path).map_err(|e| Error::io("find", path, &e))
+}
+
+fn mount_options(args: &Args, remote: &str, cx: &Context) -> Result<MountOptions> {
     // fusermount3 would drop these options without an error.
     if (args.allow_suid || args.allow_dev) && !rustix::process::geteuid().is_root() {
         let error = Error::new(Code::Denied, "--allow-suid or --allow-dev needs root");
         return Err(error.hint("mount as root, or without them"));
     }
-    let default = MountOptions::new(DfsPath::parse(&args.remote)?);
-    // A daemon leaves its working directory.
-    let absolute = |dir| std::path::absolute(dir).map_err(|e| Error::io("find", dir, &e));
+    let default = MountOptions::new(DfsPath::parse(remote)?);
     Ok(MountOptions {
         read_only: args.read_only,
         strict: args.strict,
@@ -143,11 +168,12 @@ fn mount_options(args: &Args, cx: &Context) -> Result<MountOptions> {
         dev: args.allow_dev,
         exec: !args.no_exec,
         cache_bytes: args.cache_size.unwrap_or(default.cache_bytes),
-        cache_dir: args.cache_dir.as_ref().map(absolute).transpose()?,
+        cache_dir: args.cache_dir.as_deref().map(absolute).transpose()?,
         cache_dir_bytes: args.cache_dir_size.unwrap_or(default.cache_dir_bytes),
         dirty_bytes: args.dirty_size.unwrap_or(default.dirty_bytes),
         timeout: cx.config.client.timeout.unwrap_or(default.timeout),
-        state_dir: state_dir(&env_var),
+        rescue_dirs: rescue_dirs(args)?,
+        rescue_bytes: args.conflicts_size.unwrap_or(default.rescue_bytes),
         ..default
     })
 }
@@ -156,8 +182,7 @@ fn mount_options(args: &Args, cx: &Context) -> Result<MountOptions> {
 async fn prepare(path: &Path, options: MountOptions, cx: &Context) -> Result<(MountPoint, Mount)> {
     let point = MountPoint::prepare(&cx.env, path, &options).await?;
     let (identity, file) = cx.identity()?;
-    // A daemon leaves its working directory.
-    let file = std::path::absolute(&file).map_err(|e| Error::io("find", &file, &e))?;
+    let file = absolute(&file)?;
     let mut connect = cx.connect_options(&identity)?;
     connect.timeout = options.timeout;
     connect.wait_for_quorum = true;
@@ -186,6 +211,10 @@ fn show_ready(cx: &Context, mount: &str) {
 
 fn parse_dirty_size(text: &str) -> Result<u64> {
     parse_size_from(text, DIRTY_BYTES_MIN, "too small for one write")
+}
+
+fn parse_conflicts_size(text: &str) -> Result<u64> {
+    parse_size_from(text, MIB, "too small for one write")
 }
 
 fn parse_cache_dir_size(text: &str) -> Result<u64> {

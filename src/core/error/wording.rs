@@ -144,7 +144,9 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::VersionExpired => "the version was dropped while it was read",
         R::NoSuchUpload => "no such upload (it was committed or aborted, or it has expired)",
         R::UploadIncomplete => "the staged content does not have the declared size",
-        R::DelegationRevoked => "the mount was unreachable, and has lost its write delegation",
+        R::DelegationRevoked => {
+            "the mount was unreachable, and the shard no longer knows its write delegation"
+        }
         R::Delegated { .. } => "a mount has not returned its delegation of the directory yet",
         R::Watch(why) => why.message(),
         R::Access(why) => return why.message(),

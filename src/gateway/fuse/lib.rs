@@ -10,6 +10,7 @@
 //! | `namespace/` | the handlers for names, directories and attributes |
 //! | `files/` | the handlers for open files: commits, conflict copies, locks |
 //! | `inodes/` | the path of each inode that the kernel knows; the caches of attributes and listings |
+//! | `rescue` | [`RescueDirs`]: content on the local disk that the cluster has not taken |
 //! | `attr` | ids, modes and access checks |
 //! | `kernel/` | a request's caller, arguments and results; invalidation of the kernel's caches |
 //! | `errno`, `counters`, `options` | the errno of each error; counters for metrics; [`MountOptions`] |
@@ -26,7 +27,9 @@ mod inodes;
 mod kernel;
 mod namespace;
 mod options;
+mod rescue;
 mod session;
 
 pub use options::MountOptions;
+pub use rescue::{RescueCopy, RescueDirs, RescueRecord};
 pub use session::{Mount, MountPoint};

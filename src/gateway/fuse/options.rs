@@ -1,5 +1,6 @@
 //! The options of a mount.
 
+use crate::rescue::RescueDirs;
 use dfs_client::limits::MIB;
 use dfs_client::types::DfsPath;
 use std::path::PathBuf;
@@ -39,8 +40,10 @@ pub struct MountOptions {
     /// How long a call waits for the cluster before it fails with EIO. The client must have the same
     /// timeout.
     pub timeout: Duration,
-    /// The local directory for content that the cluster does not accept. `None`: it is lost.
-    pub state_dir: Option<PathBuf>,
+    /// Where content goes that the cluster does not accept.
+    pub rescue_dirs: RescueDirs,
+    /// The space of one local user's rescue copies at which that user's writes are refused, in bytes.
+    pub rescue_bytes: u64,
 }
 
 impl MountOptions {
@@ -62,7 +65,8 @@ impl MountOptions {
             cache_dir_bytes: 10 << 30,
             dirty_bytes: 128 * MIB,
             timeout: Duration::from_secs(120),
-            state_dir: None,
+            rescue_dirs: RescueDirs::default(),
+            rescue_bytes: 10 << 30,
         }
     }
 }

@@ -3,8 +3,8 @@
 use crate::check::Check;
 use crate::read::{self, LookupResult};
 use crate::schema::delegations::{
-    BACKOFFS, Backoff, Delegation, DelegationCounts, FENCES, ROWS, USERS, UserRecord, fence_key,
-    user_key,
+    BACKOFFS, Backoff, Delegation, DelegationCounts, FENCES, REVOKED, ROWS, USERS, UserRecord,
+    fence_key, revoked_key, user_key,
 };
 use crate::schema::records::Header;
 use crate::state::intents::WithoutIntents;
@@ -34,6 +34,11 @@ impl Check<'_> {
         })?;
         self.scan_prefix(&FENCES, |_, key, value| {
             agree &= fences.remove(key).is_some_and(|row| row == value);
+            Ok(())
+        })?;
+        self.scan_prefix(&REVOKED, |this, key, value| {
+            let row = this.decoded::<Delegation>("revoked delegation", value);
+            agree &= row.is_some_and(|row| revoked_key(row.lease.fence) == key);
             Ok(())
         })?;
         self.scan_prefix(&USERS, |this, key, value| {

@@ -3,7 +3,7 @@
 use crate::delegations::conflicts::{Search, ensure_free, may};
 use crate::delegations::{table, writable};
 use crate::schema::delegations::{
-    DELEGATED_PATH_BYTES_MAX, Delegation, DelegationEvent, Depth, ROWS,
+    DELEGATED_PATH_BYTES_MAX, Delegation, DelegationEvent, Depth, ROWS, revoked_key,
 };
 use crate::schema::leases::Lease;
 use crate::schema::records::{Entry, decode};
@@ -114,6 +114,7 @@ fn serve(
                 granted: wall,
                 recalled: None,
                 file_ids: 0..0,
+                sequence: 0,
                 quota_dirs: Vec::new(),
             };
             acquire(batch, user, wanted)
@@ -127,6 +128,8 @@ fn serve(
         DelegationRequest::Return(token) => {
             if let Some(row) = find_held(batch, user.uid, token)? {
                 table::remove(batch, &row, DelegationEvent::Returned)?;
+            } else if table::find_revoked(batch, user.uid, token)?.is_some() {
+                batch.delete(revoked_key(token.fence));
             }
             Ok(DelegationResponse::Returned)
         }

@@ -18,19 +18,25 @@ const STAMP_AHEAD_MS_MAX: u64 = 1_000;
 const MALFORMED: Reason = Reason::Invalid(Invalid::Payload);
 
 /// Returns the stamps of a queued batch, and uses up their file ids. Any other request has none.
+/// `None`: the batch was applied before, under another operation id.
 pub(crate) fn admit(
     batch: &mut WriteBatch<'_>,
     request: &Request,
     wall: Timestamp,
-) -> StepResult<Vec<Stamp>> {
+) -> StepResult<Option<Vec<Stamp>>> {
     let mutation = &request.mutation;
     if !mutation.extensions.contains::<QueuedBatch>() {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
-    let QueuedBatch { token, mut stamps } = mutation.extensions.get().ok_or(MALFORMED)?;
-    let Some(mut row) = find_held(batch, request.user.uid, &token)? else {
-        return reject(Reason::DelegationRevoked);
+    let queued: QueuedBatch = mutation.extensions.get().ok_or(MALFORMED)?;
+    let mut stamps = queued.stamps;
+    let held = find_held(batch, request.user.uid, &queued.token)?;
+    let is_held = held.is_some();
+    let row = match held {
+        None => table::find_revoked(batch, request.user.uid, &queued.token)?,
+        held => held,
     };
+    let mut row = row.ok_or(Reason::DelegationRevoked)?;
     let is_valid = row.mode == DelegationMode::Write
         && row.is_held_by(request.user.uid, mutation.extensions.get())
         && mutation.atomic
@@ -40,11 +46,17 @@ pub(crate) fn admit(
     if !is_valid {
         return reject(MALFORMED);
     }
+    if queued.sequence <= row.sequence {
+        return Ok(None);
+    }
+    row.sequence = queued.sequence;
     for stamp in &mut stamps {
-        stamp.time = stamp
-            .time
-            .min(wall.plus_ms(STAMP_AHEAD_MS_MAX))
-            .max(row.granted);
+        stamp.time = if is_held {
+            (stamp.time.min(wall.plus_ms(STAMP_AHEAD_MS_MAX))).max(row.granted)
+        } else {
+            // Other clients may have seen the tree without this change.
+            wall
+        };
         if let Some(id) = stamp.file_id {
             if !row.file_ids.contains(&id.0) {
                 return reject(MALFORMED);
@@ -52,8 +64,12 @@ pub(crate) fn admit(
             row.file_ids.start = id.0 + 1;
         }
     }
-    table::update(batch, &row);
-    Ok(stamps)
+    if is_held {
+        table::update(batch, &row);
+    } else {
+        table::keep_revoked(batch, &row);
+    }
+    Ok(Some(stamps))
 }
 
 /// Returns whether an operation is a mount's, and stays in a delegated directory. Such an operation

@@ -2,7 +2,7 @@
 
 use crate::schema::delegations::{
     BACKOFFS, Backoff, Delegation, DelegationCounts, DelegationEvent, ROWS, USERS, UserRecord,
-    ancestry, backoff_key, dir_key, fence_key, user_key,
+    ancestry, backoff_key, dir_key, fence_key, revoked_key, user_key,
 };
 use crate::schema::keys;
 use crate::schema::records::{decode, encode};
@@ -12,7 +12,7 @@ use crate::state::write_batch::delegation_log::Contention;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, ShardTime, Uid};
-use dfs_proto::delegation::{DelegationMode, RECALL_BACKOFF_MS};
+use dfs_proto::delegation::{DelegationMode, DelegationToken, RECALL_BACKOFF_MS};
 use dfs_store::KeyspaceRead;
 use serde::de::DeserializeOwned;
 
@@ -45,6 +45,22 @@ pub fn find(view: &dyn KeyspaceRead, fence: u64) -> Result<Option<Delegation>> {
     decode(&row.ok_or_else(|| corrupt_record("an indexed delegation has no row"))?).map(Some)
 }
 
+/// Returns the revoked write delegation that a user's token names, if the shard still has it.
+pub(super) fn find_revoked(
+    batch: &WriteBatch<'_>,
+    user: Uid,
+    token: &DelegationToken,
+) -> Result<Option<Delegation>> {
+    let row = batch.get(&revoked_key(token.fence))?;
+    let row: Option<Delegation> = row.map(|row| decode(&row)).transpose()?;
+    Ok(row.filter(|it| it.lease.fence == token.fence && it.lease.belongs_to(user, token.id)))
+}
+
+/// Stores a revoked write delegation. It keeps no client out, but its holder may still use its file ids.
+pub(super) fn keep_revoked(batch: &mut WriteBatch<'_>, row: &Delegation) {
+    batch.put(revoked_key(row.lease.fence), encode(row));
+}
+
 fn get_or_default<T: DeserializeOwned + Default>(batch: &WriteBatch<'_>, key: &[u8]) -> Result<T> {
     batch.get(key)?.map_or(Ok(T::default()), |row| decode(&row))
 }
@@ -75,6 +91,9 @@ pub(super) fn remove(
     batch.delete(row.key());
     batch.delete(fence_key(row.lease.fence));
     note(batch, row, why);
+    if row.mode == DelegationMode::Write && why == DelegationEvent::Revoked {
+        keep_revoked(batch, row);
+    }
     let has_drained = row.mode == DelegationMode::Write && why == DelegationEvent::Returned;
     charge_delay(
         batch,

@@ -6,6 +6,7 @@
 //! | 01, fence u64 | the key of that row |
 //! | 02, mode, directory, 00 | [`Backoff`] |
 //! | 03, uid u32 | [`UserRecord`] |
+//! | 04, fence modulo 4,096 as u16 | a revoked write [`Delegation`] |
 //!
 //! A directory is its absolute path with a `/` at the end. So its own rows precede those below it, and
 //! one seek finds both.
@@ -19,11 +20,15 @@ use dfs_proto::delegation::{DelegationMode, HolderId};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// The prefixes of the four parts of the table.
+/// The prefixes of the five parts of the table.
 pub(crate) const ROWS: [u8; 2] = [DELEGATIONS, 0];
 pub(crate) const FENCES: [u8; 2] = [DELEGATIONS, 1];
 pub(crate) const BACKOFFS: [u8; 2] = [DELEGATIONS, 2];
 pub(crate) const USERS: [u8; 2] = [DELEGATIONS, 3];
+pub(crate) const REVOKED: [u8; 2] = [DELEGATIONS, 4];
+
+/// Revoked delegations that a shard keeps at most. A new one takes the place of an older one.
+const REVOKED_MAX: u64 = 4_096;
 
 /// The longest path in a key. LMDB's keys have at most 511 bytes.
 pub(crate) const DELEGATED_PATH_BYTES_MAX: usize = 400;
@@ -47,6 +52,8 @@ pub struct Delegation {
     pub recalled: Option<ShardTime>,
     /// The file ids that the holder has not used.
     pub file_ids: Range<u64>,
+    /// That of the last queued batch that was applied; 0: none was.
+    pub sequence: u64,
     /// Of a write delegation, the directories below `dir` that had a quota at the grant.
     pub quota_dirs: Vec<Inode>,
 }
@@ -182,6 +189,11 @@ pub(crate) fn ancestry(path: &str) -> impl Iterator<Item = &str> {
 
 pub(crate) fn fence_key(fence: u64) -> Bytes {
     [&FENCES[..], &fence.to_be_bytes()].concat().into()
+}
+
+pub(crate) fn revoked_key(fence: u64) -> Bytes {
+    let slot = (fence % REVOKED_MAX) as u16;
+    [&REVOKED[..], &slot.to_be_bytes()].concat().into()
 }
 
 pub(crate) fn backoff_key(mode: DelegationMode, path: &str) -> Bytes {

@@ -2,6 +2,7 @@
 
 import ctypes
 import functools
+import json
 import os
 import select
 import shutil
@@ -98,7 +99,11 @@ class Mount:
         binary = cluster.binary if uid is None else _public_copy(cluster.binary)
         if not {"--strict", "--read-only", "--write-behind"} & set(flags):
             flags = [*flags, *os.environ.get("MOUNT_FLAGS", "").split()]
-        self.command = [*cluster.launcher, binary, "mount", *map(str, flags), remote, str(self.path)]
+        self.conflicts_dir = self.dir / "conflicts"
+        self._verb = [*cluster.launcher, binary, "mount"]
+        if "--allow-other" in flags:  # Other users' copies would go to a directory of the system.
+            self._verb += ["--conflicts-dir", str(self.conflicts_dir)]
+        self.command = [*self._verb, *map(str, flags), remote, str(self.path)]
         Mount.open.append(self)
 
     def start(self):
@@ -159,6 +164,13 @@ class Mount:
 
     def log(self):
         return self.log_file.read_text(errors="replace")
+
+    def rescue_copies(self):
+        """Returns what `dfs mount --conflicts` lists, each with the `content` of its copy."""
+        listed = json.loads(run(*self._verb, "--conflicts", "--json", env=self.env).stdout)["copies"]
+        # Root also gets the copies of other mounts on this machine.
+        listed = [it for it in listed if Path(it["copy"]).is_relative_to(self.dir)]
+        return [it | {"content": Path(it["copy"]).read_bytes()} for it in listed]
 
     def metric(self, name, **labels):
         """Returns the sum of the series of a metric that have these labels; 0 if there are none."""

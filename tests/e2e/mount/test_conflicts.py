@@ -328,9 +328,10 @@ def test_writes_whose_directory_is_gone_are_saved_on_the_local_disk(a, new_mount
     os.rmdir(a / "d")
     (a / "d").mkdir()
     os.close(fd)
-    [copy] = mount.dir.glob("home/**/conflicts/*")
-    assert copy.read_bytes() == data + bytes(100_000) + b"mine" and str(copy) in mount.log()
-    assert stat.S_IMODE(copy.stat().st_mode) == 0o600 and os.listdir(a / "d") == []
+    [copy] = mount.rescue_copies()
+    assert copy["content"] == data + bytes(100_000) + b"mine" and copy["copy"] in mount.log()
+    assert copy["state"] == "complete" and copy["path"].endswith("/d/f")
+    assert stat.S_IMODE(os.stat(copy["copy"]).st_mode) == 0o600 and os.listdir(a / "d") == []
 
 
 @pytest.mark.slow
@@ -378,11 +379,10 @@ def test_an_unmount_without_a_cluster_saves_the_changes_on_the_local_disk(new_cl
     assert mount.stop() != 0
     for fd in (new, large):
         errno_of(os.close, fd)
-    missing, partial, complete = sorted(mount.dir.glob("home/**/conflicts/*"))
-    assert complete.read_bytes() == b"unsynced"
-    assert partial.suffix == ".partial"
-    assert missing == partial.with_suffix(".missing") and missing.read_text() == "8 999984\n"
-    assert partial.read_bytes() == b"unsynced" + bytes(999_984) + b"unsynced"
+    partial, complete = sorted(mount.rescue_copies(), key=lambda it: it["path"])
+    assert complete["content"] == b"unsynced"
+    assert partial["copy"].endswith(".partial") and partial["missing"] == [[8, 999_984]]
+    assert partial["content"] == b"unsynced" + bytes(999_984) + b"unsynced"
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
 """Read delegations and `--write-behind`, also with holders that are frozen, killed or cut off."""
 
+import contextlib
 import fcntl
 import itertools
 import os
@@ -226,36 +227,79 @@ def test_a_mount_says_when_write_behind_has_no_effect(cluster, new_mount):
     )
 
 
-def test_a_mount_that_loses_its_queue_saves_the_contents_and_stops_writing(cluster, new_mount):
-    mount = new_mount("--write-behind", cluster=cluster)
-    (mount.path / "old").write_text("old")
+@contextlib.contextmanager
+def queueing(cluster, mount):
+    """The changes of the block stay in the queue. The mount is frozen afterwards."""
     delegate(mount, "write")
-    assert os.listdir(mount.path) == ["old"]
+    os.listdir(mount.path)
     sync(mount.path)
     with suspended(*cluster.nodes):
         # The later changes stay behind this one's batch.
         sent = requests(mount, "mutate")
         (mount.path / "first").mkdir()
         until(lambda: requests(mount, "mutate") > sent, "a batch in flight")
-        (mount.path / "new").write_text("mine")
-        (mount.path / "new").rename(mount.path / "file")
+        yield
+        mount.process.send_signal(signal.SIGSTOP)
+
+
+def test_a_mount_that_has_lost_its_delegation_replays_its_queue_under_open_files(cluster, new_mount):
+    mount = new_mount("--write-behind", cluster=cluster)
+    with queueing(cluster, mount):
+        (mount.path / "dir").mkdir()
+        directory = os.open(mount.path / "dir", os.O_RDONLY)
+        log = os.open("log", os.O_WRONLY | os.O_CREAT, dir_fd=directory)
+        inode = os.fstat(log).st_ino
+    # A child process would wait for the frozen mount when it closes its copies of the descriptors.
+    assert cluster.api("GET", "/v1/entries/dir").status == 404
+    mount.process.send_signal(signal.SIGCONT)
+    os.write(log, b"line")
+    os.close(log)
+    os.fsync(directory)
+    assert os.stat("log", dir_fd=directory).st_ino == inode
+    os.close(directory)
+    assert cluster.dfs("cat", "/dir/log").stdout == b"line"
+    assert mount.metric("dfs_mount_replayed_changes_total") >= 2 and mount.stop() == 0
+
+
+def test_a_conflict_in_the_queue_is_rescued_with_its_dependants_and_the_mount_goes_on(cluster, new_mount):
+    mount = new_mount("--write-behind", cluster=cluster)
+    (mount.path / "old").write_text("old")
+    with queueing(cluster, mount):
+        (mount.path / "file").write_text("mine")
         (mount.path / "dir").mkdir()
         (mount.path / "dir/inner").write_text("inner")
         (mount.path / "old").unlink()
-        mount.process.send_signal(signal.SIGSTOP)
+        (mount.path / "other").write_text("other")
     cluster.dfs("put", "-", "/file", input=b"theirs")
+    cluster.dfs("put", "-", "/dir", input=b"a file")
+    cluster.dfs("append", "-", "/old", input=b", but changed")
     mount.process.send_signal(signal.SIGCONT)
 
+    sync(mount.path / "other")
     assert errno_of(sync, mount.path) == "EIO"
-    assert errno_of((mount.path / "later").mkdir) == "EIO"
-    assert (mount.path / "file").read_text() == "theirs"
-    assert (mount.path / "old").read_text() == "old"
+    (mount.path / "later").write_text("later")
+    sync(mount.path)
+    assert errno_of(sync, mount.path / "file") == "EIO"
+    contents = [(mount.path / name).read_text() for name in ["file", "old", "other"]]
+    assert contents == ["theirs", "old, but changed", "other"]
     assert mount.stop() == 1
-    [copy] = names(cluster, "/") - {"first", "file", "old"}
+    [copy] = names(cluster, "/") - {"first", "file", "dir", "old", "other", "later"}
     assert copy.startswith("file.conflict-") and cluster.dfs("cat", f"/{copy}").stdout == b"mine"
-    [local] = mount.home.glob(".local/state/dfs/conflicts/*/dir/inner")
-    assert local.read_text() == "inner"
-    assert "create /dir/inner; write /dir/inner; remove /old" in mount.log()
+    assert [(it["path"], it["content"]) for it in mount.rescue_copies()] == [("/dir/inner", b"inner")]
+    assert "mkdir /dir; create /dir/inner; write /dir/inner" in mount.log() and "remove /old" in mount.log()
+
+
+def test_a_file_whose_queued_content_was_refused_does_not_replace_a_good_one(cluster, new_mount):
+    mount = new_mount("--write-behind", cluster=cluster)
+    (mount.path / "good").write_text("good")
+    with queueing(cluster, mount):
+        (mount.path / "new").write_text("much longer")
+    cluster.dfs("quota", "set", "/", "--bytes", "5")
+    mount.process.send_signal(signal.SIGCONT)
+    assert errno_of((mount.path / "new").rename, mount.path / "good") == "EIO"
+    assert mount.stop() == 1
+    assert cluster.dfs("cat", "/good").stdout == b"good"
+    assert [it["content"] for it in mount.rescue_copies()] == [b"much longer"]
 
 
 def test_write_behind_meets_a_quota_at_the_call_that_exceeds_it(cluster, remote, new_mount):

@@ -1,13 +1,18 @@
 """A mount of a directory that has a quota."""
 
+import contextlib
 import errno
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from e2e.harness import MIB, as_user, until
+
+# Another user may be unable to reach the interpreter of the tests.
+SYSTEM_PYTHON = "/usr/bin/python3"
 
 
 def errno_of(call, *args):
@@ -96,8 +101,75 @@ def test_bytes_that_lose_a_race_for_a_quota_get_a_copy_each(cluster, remote, new
             writer.communicate(b"\n")
         assert writer.returncode == errno.EDQUOT
         until(lambda count=count: mount.log().count("saved the content on this") == count, "it is saved")
-    copies = mount.home.glob(".local/state/dfs/conflicts/*")
-    assert sorted(it.read_bytes() for it in copies) == [b"one", b"three", b"two"]
+    assert [it["content"] for it in mount.rescue_copies()] == [b"one", b"two", b"three"]
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(("size", "mode"), [(3 * MIB, 0o666), (100, 0o622)], ids=["large", "unreadable"])
+def test_a_writer_gets_a_copy_of_the_changed_bytes_alone(cluster, remote, new_mount, size, mode):
+    mount = new_mount("--allow-other")
+    (mount.path / "log").write_bytes(b"x" * size)
+    (mount.path / "log").chmod(mode)
+    mount.path.chmod(0o755)
+    command = [SYSTEM_PYTHON, "-c", APPENDER, mount.path / "log", "line"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, user=4000) as writer:
+        writer.stdout.readline()
+        cluster.dfs("quota", "set", remote, "--bytes", size)
+        writer.communicate(b"\n")
+    until(lambda: "saved the content on this" in mount.log(), "it is saved")
+    [copy] = mount.rescue_copies()
+    assert (copy["state"], copy["missing"], copy["uid"]) == ("partial", [[0, size]], 4000)
+    assert copy["version"] == cluster.json("stat", f"{remote}/log")["version"]
+    assert as_user(4000, Path(copy["copy"]).read_bytes) == bytes(size) + b"line"
+    with pytest.raises(PermissionError):
+        as_user(4001, Path(copy["copy"]).read_bytes)
+
+
+@pytest.mark.root
+def test_a_user_with_too_many_rescue_copies_cannot_write_until_they_are_deleted(new_mount):
+    mount = new_mount("--allow-other", "--conflicts-size", "1MiB")
+    mount.path.chmod(0o777)
+    copy = mount.conflicts_dir / "4000/old.conflict-host"
+    copy.parent.mkdir(parents=True)
+    copy.write_bytes(b"x" * MIB)
+    assert errno_of(as_user, 4000, (mount.path / "a").write_bytes, b"a") == errno.ENOSPC
+    assert "--conflicts-size" in mount.log()
+    as_user(4001, (mount.path / "b").write_bytes, b"b")
+    copy.unlink()
+
+    def is_accepted():
+        with contextlib.suppress(OSError):
+            return as_user(4000, (mount.path / "a").write_bytes, b"a")
+
+    until(is_accepted, "a write")
+
+
+MAPPER = """
+import mmap, os, sys
+fd = os.open(sys.argv[1], os.O_RDWR)
+pages = mmap.mmap(fd, 0)
+pages.write(b"m" * len(pages))
+try:
+    os.fsync(fd)
+except OSError as error:
+    print(error.errno, flush=True)
+input()
+"""
+
+
+def test_mapped_pages_beyond_a_quota_stop_no_other_writer_and_are_rescued(cluster, remote, new_mount):
+    mount = new_mount("--dirty-size", "4MiB")
+    (mount.path / "limited").mkdir()
+    with open(mount.path / "limited/image", "wb") as image:
+        image.truncate(12 * MIB)
+    cluster.dfs("quota", "set", f"{remote}/limited", "--bytes", "1")
+    command = [sys.executable, "-c", MAPPER, image.name]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        assert int(program.stdout.readline()) == errno.EDQUOT
+        (mount.path / "free").write_bytes(b"f" * 8 * MIB)
+        program.communicate(b"\n")
+    until(lambda: "saved the content on this" in mount.log(), "it is saved")
+    assert [it["content"] == b"m" * 12 * MIB for it in mount.rescue_copies()] == [True]
 
 
 def test_writes_beyond_the_quota_fail_before_the_file_is_closed(cluster, remote, new_mount):

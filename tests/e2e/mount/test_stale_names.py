@@ -1,13 +1,16 @@
 """Names and attributes that another client changes while the kernel or the mount has them cached."""
 
+import collections
+import errno
 import os
+import random
 import re
 import shutil
 import threading
 
 import pytest
 
-from e2e.harness import background, errno_of, opened, run, until
+from e2e.harness import as_user, background, errno_of, opened, run, until
 
 
 def test_a_free_name_is_never_cached(a, b):
@@ -250,3 +253,96 @@ def test_the_files_of_a_directory_need_no_request_each(cluster, remote, a, b):
     listed = reads(cluster)
     assert all((b / name).exists() for name in names)
     assert 0 < listed - before < 100 and reads(cluster) - listed < 150
+
+
+@pytest.mark.parametrize("flags", [0, os.O_DIRECT], ids=["cached", "direct"])
+def test_a_reader_of_a_file_that_is_rewritten_elsewhere_gets_estale(a, b, flags):
+    (b / "checkpoint").write_text("step 1")
+    with opened(a / "checkpoint", os.O_RDONLY | flags) as fd:
+        assert os.pread(fd, 10, 0) == b"step 1"
+        (b / "checkpoint").write_text("step 22")
+
+        def is_stale():
+            try:
+                assert os.pread(fd, 10, 0) == b"step 1"
+            except OSError as error:
+                return error.errno == errno.ESTALE
+
+        until(is_stale, "the reader notices")
+        assert os.fstat(fd).st_size == 7 and (a / "checkpoint").read_text() == "step 22"
+        assert errno_of(os.pread, fd, 10, 0) == "ESTALE"
+        os.fsync(fd)
+        assert os.pread(fd, 10, 0) == b"step 22"
+
+
+def test_a_put_leaves_readers_their_version_even_if_a_rewrite_follows(cluster, remote, b, new_mount):
+    strict = new_mount("--strict").path
+    (b / "f").write_text("zero")
+    (b / "f").write_text("one")
+    with opened(strict / "f", os.O_RDONLY) as fd:
+        cluster.dfs("put", "--overwrite", "-", f"{remote}/f", input=b"two")
+        assert os.pread(fd, 10, 0) == b"one"
+        (b / "f").write_text("three")
+        assert os.pread(fd, 10, 0) == b"one"
+
+
+def test_an_appender_goes_on_after_its_log_was_emptied_elsewhere(b, new_mount):
+    (b / "log").write_text("old\n")
+    with opened(new_mount("--strict").path / "log", os.O_WRONLY | os.O_APPEND) as fd:
+        (b / "log").write_text("")
+        assert os.fstat(fd).st_size == 0
+        os.write(fd, b"new\n")
+    assert (b / "log").read_text() == "new\n"
+
+
+BY_NAME = {
+    "create": lambda path, _: os.close(os.open(path, os.O_WRONLY | os.O_CREAT)),
+    "open": lambda path, _: os.close(os.open(path, os.O_RDONLY)),
+    "rename": os.rename,
+    "unlink": lambda path, _: os.unlink(path),
+    "utime": lambda path, _: os.utime(path),
+    "chmod": lambda path, _: os.chmod(path, 0o644),
+    "stat": lambda path, _: os.stat(path),
+    "setxattr": lambda path, _: os.setxattr(path, "user.a", b"1"),
+    "listxattr": lambda path, _: os.listxattr(path),
+    "truncate": lambda path, _: os.truncate(path, 0),
+}
+
+
+@pytest.mark.parametrize("count", [600, pytest.param(10_000, marks=pytest.mark.slow)])
+def test_calls_by_name_get_no_estale_while_another_mount_changes_the_names(mount_a, a, b, count):
+    if mount_a.has_pid_namespace:
+        pytest.skip("the mount cannot tell the second attempt of a call from a first one")
+
+    def churn(directory, seed):
+        rng, errors = random.Random(seed), collections.Counter()
+        for _ in range(count):
+            call = rng.choice([*BY_NAME, "create", "create", "rename"])
+            try:
+                BY_NAME[call](*(directory / f"f{rng.randrange(3)}" for _ in "ab"))
+            except OSError as error:
+                errors[call, error.strerror] += error.errno != errno.ENOENT
+        return +errors
+
+    assert [it.result() for it in [background(churn, a, 1), background(churn, b, 2)]] == [{}, {}]
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("call", ["open", "list", "mkdir", "create", "symlink", "unlink"])
+@pytest.mark.parametrize("how", ["moved", "removed"])
+@pytest.mark.parametrize("checker", ["cluster", "kernel"])
+def test_a_private_directory_that_was_replaced_denies_nothing(a, b, new_mount, checker, how, call):
+    b.chmod(0o755)
+    (b / "d").mkdir(0o700)
+    (b / "next").mkdir()
+    (b / "next").chmod(0o777)
+    (b / "next/f").write_text("new")
+    (b / "next/only-new").touch()
+    if checker == "kernel":
+        top, uid = new_mount("--allow-other").path, 4000
+    else:
+        top, uid = new_mount(user="ann").path, 0
+    assert errno_of(as_user, uid, CALLS[call], top / "d") == "EACCES"
+    os.rename(b / "d", b / "moved") if how == "moved" else os.rmdir(b / "d")
+    os.rename(b / "next", b / "d")
+    assert as_user(uid, CALLS[call], top / "d")

@@ -245,7 +245,7 @@ proptest! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_random_read_fetches_one_group_once_for_all_handles() {
+async fn a_random_read_fetches_4_kib_once_for_all_handles() {
     let data = bytes(4 * CHUNK, 1);
     let (cluster, client) = cluster_with(&data).await;
     let options = HandleOptions::default();
@@ -257,7 +257,7 @@ async fn a_random_read_fetches_one_group_once_for_all_handles() {
     }
     let stats = options.cache.stats();
     assert_eq!((stats.hits, stats.misses), (1, 1));
-    assert_eq!(stats.fetched_bytes, GROUP_BYTES);
+    assert_eq!(stats.fetched_bytes, 4_096);
     assert_eq!(cluster.counts().chunks_got, 1);
 }
 

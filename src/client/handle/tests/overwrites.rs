@@ -74,12 +74,16 @@ impl Disk {
             .unwrap()
     }
 
-    /// Commits a page in each of these groups.
+    /// Commits all of these groups but their first byte, which must therefore be read.
     async fn write(&mut self, groups: impl IntoIterator<Item = u64>) {
-        for group in groups {
+        let offsets = groups.into_iter().map(|group| group * GROUP_BYTES + 1);
+        self.write_each(offsets, GROUP_BYTES - 1).await;
+    }
+
+    async fn write_each(&mut self, offsets: impl IntoIterator<Item = u64>, len: u64) {
+        for offset in offsets {
             self.writes += 1;
-            let offset = group * GROUP_BYTES + PAGE;
-            let data = noise(PAGE, self.writes);
+            let data = noise(len, self.writes);
             self.file.write_at(offset, &data).await.unwrap();
             write_to(&mut self.model, offset, &data);
         }
@@ -130,6 +134,33 @@ async fn a_commit_of_random_writes_is_one_request_and_fetches_no_page_again() {
     disk.write(groups(3)).await;
     assert_eq!(disk.cluster.counts().chunks_got, 0);
     disk.check().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_aligned_page_is_stored_alone_and_needs_no_read() {
+    let mut disk = Disk::new(2 * MIB, MIB).await;
+    disk.write_each([PAGE, 3 * PAGE, MIB - PAGE, MIB + 17 * PAGE], PAGE)
+        .await;
+    assert_eq!(disk.cluster.counts().chunks_got, 0);
+    assert_eq!(disk.check().await, 2 * MIB + 4 * PAGE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn random_pages_leave_few_extents_and_little_dead_space() {
+    let mut disk = Disk::new(2 * MIB, MIB).await;
+    let pages = 2 * MIB / PAGE;
+    let mut extents = Vec::new();
+    for round in 0..60 {
+        let offsets = (20 * round..20 * (round + 1)).map(|n| n * 197 % pages * PAGE);
+        disk.write_each(offsets, PAGE).await;
+        assert!(disk.check().await <= 4 * MIB);
+        extents.push(disk.open().await.info().unwrap().chunks());
+    }
+    // Without compaction, each page would have an extent in the end.
+    assert!(
+        extents[30..].iter().any(|count| *count < pages / 4),
+        "{extents:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -218,7 +249,7 @@ async fn a_sequential_overwrite_moves_nothing() {
     for group in 0..16 {
         disk.write([group]).await;
         let fetched_bytes = disk.options.cache.stats().fetched_bytes;
-        assert_eq!(fetched_bytes, (group + 1) * GROUP_BYTES);
+        assert_eq!(fetched_bytes, (group + 1) * PAGE);
     }
     assert_eq!(disk.check().await, MIB);
 }

@@ -75,6 +75,11 @@ impl Ids {
         )
     }
 
+    /// Returns the local user that a user of the cluster appears as.
+    pub fn local_uid(&self, uid: Uid) -> u32 {
+        self.swap_uid(uid.0)
+    }
+
     /// Returns the role in which the mount acts for a caller. Only an administrator's shared mount may name
     /// its callers, and root is that administrator.
     pub fn role_of(&self, caller: &Caller) -> RequestedRole {

@@ -94,7 +94,7 @@ impl Files {
         file.view.lock().creator = None;
         let base = content.handle.etag();
         self.commit_content(file, &mut content).await?;
-        self.sync_queue().await?;
+        self.sync_queue(file.inode).await?;
         // Look for a newer version only if this call has committed none.
         if content.handle.etag() == base {
             Box::pin(self.follow_for_sync(file, &mut content)).await?;
@@ -173,8 +173,7 @@ impl Files {
                 return Err(errno);
             }
             if errno == Errno::ENOSPC || errno == Errno::EDQUOT {
-                // Save the content elsewhere instead of waiting for space, which would hold memory
-                // that all other writers need.
+                // Save the content elsewhere instead of waiting for space, which may never come.
                 let cause = Error::failed("the file is closed and the cluster or a quota is full");
                 let cause = cause.at(content.handle.path());
                 self.divert(file, &mut content, &cause).await;

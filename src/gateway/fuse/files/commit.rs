@@ -122,7 +122,7 @@ impl Files {
             return Ok(());
         }
         self.inodes.changed(file.id.get(), None);
-        self.room.note_failure(&error);
+        self.allowances.note_failure(&error);
         if is_transient(&error) || error.code == Code::NoSpace {
             file.view.lock().dirty_since = Some(self.clock());
             return Err(errno::report("commit", &error));

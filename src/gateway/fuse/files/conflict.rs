@@ -1,57 +1,14 @@
 //! Saves content that cannot become a version of its file: beside the file, else on the local disk.
 
-use std::fs::{DirBuilder, File};
-use std::io::Write;
-use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
-
 use dfs_client::limits::NAME_BYTES_MAX;
-use dfs_client::names;
 use dfs_client::types::{DfsPath, Name};
-use dfs_client::{AttrChanges, Code, Error, FileHandle, Result};
-use tokio::task::unconstrained;
-use tokio::time::timeout;
+use dfs_client::{AttrChanges, Code, Error, Result};
 
 use super::file::{Content, Home, OpenFile};
-use super::follow::is_transient;
 use super::table::Files;
 
 /// Names to try, for conflicts of one file and host within a second.
 const NAMES_MAX: u32 = 100;
-
-/// Bytes that are copied to the local disk at a time.
-const PIECE_BYTES: u64 = 1 << 20;
-
-/// How long a local copy waits for a piece. The cluster may be the reason why it is needed.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// What a local copy leaves free on its disk.
-const FREE_BYTES_MIN: u64 = 256 << 20;
-
-/// Ends the name of a local copy until it has all the content.
-const PARTIAL: &str = ".partial";
-
-/// The extension of the file beside a partial copy that lists the ranges which it lacks.
-const MISSING: &str = "missing";
-
-/// Unreadable pieces after which a local copy stops asking the cluster: 16 chunks of the default
-/// size. A revoked identity would otherwise send a request for each piece of a huge file.
-const FAILURES_MAX: usize = 256;
-
-/// A copy on the local disk that is being written.
-struct LocalCopy<'a> {
-    file: Arc<File>,
-    path: &'a Path,
-    /// Why it lacks some of the content.
-    unreadable: Option<Error>,
-    /// The ranges that it lacks.
-    missing: Vec<Range<u64>>,
-    /// Whether only the bytes in memory are still worth trying.
-    has_given_up: bool,
-}
 
 impl Files {
     /// Separates an open file from its file for good, because of `cause`, and saves its content.
@@ -79,7 +36,7 @@ impl Files {
             Ok(()) => Ok(()),
             Err(error) => {
                 tracing::warn!(%error, "cannot store a conflict copy in the cluster");
-                Box::pin(self.save_locally(content)).await
+                Box::pin(self.save_locally(content, &error)).await
             }
         };
         match &saved {
@@ -155,184 +112,6 @@ impl Files {
         let name = name.as_ref().map_or("", Name::as_str);
         copy_name(name, &host, self.inodes.now().seconds(), number, bytes_max)
     }
-
-    async fn save_locally(&self, content: &mut Content) -> Result<()> {
-        let path = content.handle.path().clone();
-        let Some(dir) = &self.inodes.options.state_dir else {
-            let error = Error::failed("there is no local state directory");
-            return Err(error.hint("set HOME or XDG_STATE_HOME for the mount"));
-        };
-        let copy = content.local_copy.get_or_insert_with(|| {
-            self.inodes.counters.local_copies.inc();
-            // Neither the second nor the node id tells the copies of one file apart.
-            let name = self.name_of_copy(&path, 1, NAME_BYTES_MAX - 32);
-            let name = format!("{name}-{:016x}", self.inodes.env.rng.u64());
-            dir.join("conflicts").join(names::to_local(&name))
-        });
-        let copy = copy.clone();
-        let handle = &content.handle;
-        let mut partial = copy.clone().into_os_string();
-        partial.push(PARTIAL);
-        let partial = PathBuf::from(partial);
-        let size = handle.size();
-        let local = self.on_disk(&partial, move |path| create(path, size));
-        let mut local = LocalCopy {
-            file: Arc::new(local.await?),
-            path: &partial,
-            unreadable: None,
-            missing: Vec::new(),
-            has_given_up: false,
-        };
-
-        // Save the changed bytes first, because they exist nowhere else.
-        let changed = handle.dirty_ranges();
-        let mut start = 0;
-        for bytes in &changed {
-            let mut rest = bytes.clone();
-            while !rest.is_empty() {
-                rest.start = self.copy_piece(handle, rest.clone(), &mut local).await?;
-            }
-        }
-        for next in changed.into_iter().chain(std::iter::once(size..size)) {
-            while start < next.start && !local.has_given_up {
-                start = self
-                    .copy_piece(handle, start..next.start, &mut local)
-                    .await?;
-            }
-            if start < next.start {
-                local.missing.push(start..next.start);
-            }
-            start = next.end;
-        }
-        let missing_bytes: u64 = local.missing.iter().map(|it| it.end - it.start).sum();
-        let missing = list_ranges(local.missing);
-        let written = local.file;
-        let target = copy.clone();
-        let finished = self.on_disk(&partial, move |path| {
-            finish(&written, path, &target, &missing)
-        });
-        finished.await?;
-        match local.unreadable {
-            None => {
-                let copy = copy.display();
-                tracing::error!(%path, %copy, "saved the content on this machine; copy it back");
-            }
-            Some(error) => {
-                let copy = partial.display();
-                let message = "saved only a part of the content on this machine; the .missing \
-                               file beside it lists the ranges that read as zeros";
-                tracing::error!(%path, %copy, missing_bytes, %error, "{message}");
-            }
-        }
-        Ok(())
-    }
-
-    /// Copies the first piece of `bytes` that is no hole to the same offset of a local file, or
-    /// records it as missing. Returns the offset at which to continue.
-    ///
-    /// # Errors
-    /// Only those of the local disk.
-    async fn copy_piece(
-        &self,
-        handle: &FileHandle,
-        bytes: Range<u64>,
-        local: &mut LocalCopy<'_>,
-    ) -> Result<u64> {
-        let mut start = bytes.start;
-        let piece = async {
-            let data = handle.seek_data(start).await?;
-            start = data.unwrap_or(bytes.end).min(bytes.end);
-            let len = PIECE_BYTES.min(bytes.end - start) as usize;
-            handle.read_at(start, len).await
-        };
-        let wait = if local.has_given_up {
-            Duration::ZERO
-        } else {
-            PIECE_TIMEOUT
-        };
-        let piece = timeout(wait, unconstrained(piece)).await;
-        let end = bytes.end.min(start + PIECE_BYTES);
-        let late = |_| Err(Error::unavailable("the cluster does not respond"));
-        match piece.unwrap_or_else(late) {
-            Ok(data) => {
-                let file = local.file.clone();
-                let written = self.on_disk(local.path, move |_| {
-                    ensure_space(&file)?;
-                    file.write_all_at(&data, start)
-                });
-                written.await?;
-            }
-            Err(error) => {
-                local.missing.push(start..end);
-                local.has_given_up |= is_transient(&error) || local.missing.len() >= FAILURES_MAX;
-                local.unreadable.get_or_insert(error);
-            }
-        }
-        Ok(end)
-    }
-
-    pub(super) async fn on_disk<T: Send + 'static>(
-        &self,
-        path: &Path,
-        work: impl FnOnce(&Path) -> std::io::Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let owned = path.to_owned();
-        let done = self.inodes.env.run_blocking(move || work(&owned)).await;
-        done.map_err(|error| Error::io("write", path, &error))
-    }
-}
-
-pub(super) fn create(path: &Path, size: u64) -> std::io::Result<File> {
-    if let Some(dir) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    }
-    let mut options = File::options();
-    let options = options.write(true).create(true).truncate(true).mode(0o600);
-    let file = options.open(path)?;
-    file.set_len(size)?;
-    Ok(file)
-}
-
-/// Fails before a copy fills the local disk: a file in the cluster can be far larger than that.
-fn ensure_space(file: &File) -> std::io::Result<()> {
-    let disk = rustix::fs::fstatvfs(file)?;
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
-        Err(std::io::ErrorKind::StorageFull.into())
-    } else {
-        Ok(())
-    }
-}
-
-/// Returns a line `OFFSET LENGTH` for each run of adjacent ranges, in order.
-fn list_ranges(mut ranges: Vec<Range<u64>>) -> String {
-    ranges.sort_unstable_by_key(|range| range.start);
-    let line = |run: &[Range<u64>]| {
-        let start = run[0].start;
-        format!("{start} {}\n", run[run.len() - 1].end - start)
-    };
-    ranges.chunk_by(|a, b| a.end == b.start).map(line).collect()
-}
-
-/// Makes a local copy durable: under the name `target` if it is complete, and else together with the
-/// list of its `missing` ranges.
-pub(super) fn finish(
-    file: &File,
-    path: &Path,
-    target: &Path,
-    missing: &str,
-) -> std::io::Result<()> {
-    file.sync_all()?;
-    let list = path.with_extension(MISSING);
-    if missing.is_empty() {
-        std::fs::rename(path, target)?;
-        // It exists only if an earlier attempt was partial.
-        let _ = std::fs::remove_file(list);
-    } else {
-        let mut list = create(&list, 0)?;
-        list.write_all(missing.as_bytes())?;
-        list.sync_all()?;
-    }
-    (path.parent()).map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
 
 /// Returns `NAME.conflict-HOST-TIME`, with `-NUMBER` from 2 on. Shortens NAME to fit.
@@ -357,11 +136,6 @@ mod tests {
         let name = |number| copy_name("a.txt", "web-1.example.org", 86_461, number, 255);
         assert_eq!(name(1), "a.txt.conflict-web-1-19700102T000101Z");
         assert_eq!(name(2), "a.txt.conflict-web-1-19700102T000101Z-2");
-    }
-
-    #[test]
-    fn missing_ranges_are_sorted_and_joined() {
-        assert_eq!(list_ranges(vec![9..10, 4..6, 1..4]), "1 5\n9 1\n");
     }
 
     #[test]

@@ -70,8 +70,28 @@ pub(super) struct Content {
     pub is_on_copy: bool,
     /// Whether the changes go to a conflict copy only because the file was removed, which is no error.
     pub is_orphan: bool,
-    /// Where the content was saved when the cluster did not take it.
+    /// The name of its rescue copy.
     pub local_copy: Option<PathBuf>,
+    /// `None` until it is opened for writing.
+    pub writer: Option<Writer>,
+}
+
+/// The local user who gets the rescue copy of an open file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Writer {
+    pub uid: u32,
+    /// Whether the copy may have bytes that this user has not written.
+    pub may_read: bool,
+}
+
+impl Writer {
+    /// Returns the user who runs the mount.
+    pub(super) fn of_mount() -> Writer {
+        Writer {
+            uid: rustix::process::geteuid().as_raw(),
+            may_read: true,
+        }
+    }
 }
 
 /// Where the changes of an open file go.
@@ -140,6 +160,7 @@ impl Content {
             is_on_copy: false,
             is_orphan: false,
             local_copy: None,
+            writer: None,
         }
     }
 

@@ -142,7 +142,7 @@ impl Files {
         // The kernel sends no FSYNC after a direct write. `O_SYNC` includes the bit of `O_DSYNC`.
         if !is_mapped && flags.0 & libc::O_DSYNC != 0 {
             self.commit_content(file, &mut content).await?;
-            self.sync_queue().await?;
+            self.sync_queue(file.inode).await?;
         } else if !is_mapped {
             self.write_through(&descriptor, &mut content).await?;
         }
@@ -253,7 +253,7 @@ impl Files {
     ) -> Result<()> {
         let size = content.handle.size();
         if let Some((new_size, new_bytes)) = change.demand(size) {
-            let admitted = self.admit(file, content.growth(new_size), new_bytes).await;
+            let admitted = self.admit(file, content, new_size, new_bytes).await;
             admitted.inspect_err(|errno| content.refusal = Some(*errno))?;
         }
         let handle = &mut content.handle;
@@ -287,7 +287,7 @@ impl Files {
             }
         });
         if let Err(error) = changed.await {
-            self.room.note_failure(&error);
+            self.allowances.note_failure(&error);
             let errno = errno::report("write", &error);
             content.refusal = (error.code == Code::NoSpace).then_some(errno);
             return Err(errno);

@@ -178,7 +178,7 @@ impl Files {
     }
 
     /// Returns whether the kernel would let the caller open the file, whatever its other groups are.
-    fn is_surely_allowed(&self, caller: &Caller, stat: &Stat, flags: OpenFlags) -> bool {
+    pub(super) fn is_surely_allowed(&self, caller: &Caller, stat: &Stat, flags: OpenFlags) -> bool {
         if !self.inodes.ids.kernel_checks || caller.uid == 0 {
             return true;
         }
@@ -262,6 +262,9 @@ impl Files {
         // for one that appends.
         let is_uncached = access == libc::O_WRONLY || flags.0 & libc::O_APPEND != 0;
         let mut content = file.content.lock().await;
+        if can_write {
+            content.writer = Some(self.writer_after_open(caller, &file, &content, flags));
+        }
         if truncates {
             caller.ensure_waiting()?;
             content.handle.set_role(self.inodes.role());

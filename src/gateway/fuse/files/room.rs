@@ -4,26 +4,21 @@
 //! change is refused only after the cluster was asked again, and accepted if that does not answer. The
 //! shard decides at the commit in any case.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dfs_client::limits::MIB;
 use dfs_client::types::{DfsPath, FileId, QuotaUnit, Uid};
-use dfs_client::{Code, Error, QuotaInfo, QuotaSubject};
+use dfs_client::{QuotaInfo, QuotaSubject};
 use fuser::Errno;
-use parking_lot::Mutex;
-use quick_cache::sync::Cache;
 use tokio::time::timeout;
 
-use super::file::{Home, OpenFile};
+use super::allowances::Limits;
+use super::file::{Content, Home, OpenFile};
 use super::table::Files;
-use crate::errno::Result;
+use crate::errno::{self, Result};
 use crate::inodes::MAX_AGE;
-
-/// Directories that are remembered. Each other one costs a request.
-const CACHED_MAX: usize = 4_096;
 
 /// How long a write waits for the cluster's answer, and how long it is not asked again without one.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,97 +28,44 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// unpacking a tree needs no request for each directory.
 const INHERITED_BYTES_MAX: u64 = MIB;
 
-/// What a mount knows about the limits of its writers.
-pub(super) struct Room {
-    /// By directory and by the owner of the file.
-    limits: Cache<(FileId, Uid), Arc<Limits>>,
-    /// The bytes that each quota has left. The directories below it share them.
-    left: Mutex<BTreeMap<QuotaSubject, Weak<AtomicU64>>>,
-    /// For a directory that this mount has created: an older ancestor, and until when that stands for it.
-    new_dirs: Cache<FileId, (FileId, Duration)>,
-    /// Whether the cluster has rejected content for lack of space, and has shown none since.
-    is_cluster_full: AtomicBool,
-}
-
-/// One answer of the cluster.
-struct Limits {
-    until: Duration,
-    /// The bytes that may still be accepted without asking again. A quota that is set meanwhile thus
-    /// strands only a part of the memory for written bytes.
-    unasked_bytes: AtomicU64,
-    quotas: Vec<(QuotaSubject, Arc<AtomicU64>)>,
-}
-
-impl Room {
-    pub(super) fn new() -> Room {
-        Room {
-            limits: Cache::new(CACHED_MAX),
-            left: Mutex::default(),
-            new_dirs: Cache::new(CACHED_MAX),
-            is_cluster_full: AtomicBool::new(false),
-        }
-    }
-
-    /// Forgets all answers if `error` shows that one of them was too generous.
-    pub(super) fn note_failure(&self, error: &Error) {
-        if error.code == Code::NoSpace {
-            self.limits.clear();
-            self.new_dirs.clear();
-            (self.is_cluster_full).fetch_or(!error.exceeds_quota(), Ordering::Relaxed);
-        }
-    }
-
-    fn left_of(&self, quota: &QuotaSubject) -> Arc<AtomicU64> {
-        let mut all = self.left.lock();
-        all.get(quota).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let left = Arc::default();
-            all.retain(|_, other| other.strong_count() > 0);
-            all.insert(quota.clone(), Arc::downgrade(&left));
-            left
-        })
-    }
-
-    /// Returns the ancestor that stands for a new directory, or else the directory itself.
-    fn stand_in(&self, dir: FileId, now: Duration) -> FileId {
-        let new = self.new_dirs.get(&dir).filter(|(_, until)| now < *until);
-        new.map_or(dir, |(ancestor, _)| ancestor)
-    }
-}
-
-impl Limits {
-    /// Takes the bytes from all quotas, or returns one that lacks them.
-    fn take(&self, bytes: u64) -> std::result::Result<(), &QuotaSubject> {
-        for (count, (subject, left)) in self.quotas.iter().enumerate() {
-            if !try_subtract(left, bytes) {
-                for (_, left) in &self.quotas[..count] {
-                    left.fetch_add(bytes, Ordering::Relaxed);
-                }
-                return Err(subject);
-            }
-        }
-        Ok(())
-    }
-}
-
 impl Files {
     /// Records that this mount has created a directory, which therefore has no quota of its own yet.
     pub fn note_new_dir(&self, parent: FileId, dir: FileId) {
         let now = self.clock();
-        let ancestor = self.room.stand_in(parent, now);
-        self.room.new_dirs.insert(dir, (ancestor, now + MAX_AGE));
+        let ancestor = self.allowances.stand_in(parent, now);
+        self.allowances
+            .new_dirs
+            .insert(dir, (ancestor, now + MAX_AGE));
     }
 
-    /// Admits a change that stores `new_bytes`, and after which the file has `growth` bytes more than its
-    /// committed version.
+    /// Admits a change that stores `new_bytes`, and after which the file has this size.
     ///
     /// # Errors
-    /// EDQUOT or ENOSPC.
-    pub(super) async fn admit(&self, file: &OpenFile, growth: u64, new_bytes: u64) -> Result<()> {
+    /// EDQUOT or ENOSPC, or why the cluster has refused earlier bytes.
+    pub(super) async fn admit(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+        size: u64,
+        new_bytes: u64,
+    ) -> Result<()> {
+        if let Some(writer) = content.writer.filter(|_| new_bytes > 0) {
+            self.ensure_rescue_space(writer).await?;
+            if let Some(error) = content.handle.take_refusal() {
+                self.allowances.note_failure(&error);
+                return Err(errno::report("write", &error));
+            }
+        }
+        self.admit_growth(file, content.growth(size), new_bytes)
+            .await
+    }
+
+    async fn admit_growth(&self, file: &OpenFile, growth: u64, new_bytes: u64) -> Result<()> {
         let (owner, added) = match &*file.view.lock() {
             view if view.home != Home::File => return Ok(()),
             view => (view.stat.uid, growth.saturating_sub(view.growth)),
         };
-        let may_be_full = new_bytes > 0 && self.room.is_cluster_full.load(Ordering::Relaxed);
+        let may_be_full = new_bytes > 0 && self.allowances.is_cluster_full.load(Ordering::Relaxed);
         let place = (added > 0 || may_be_full).then(|| self.inodes.place(file.id.get()));
         let Some((mut dir, _)) = place.flatten() else {
             return Ok(());
@@ -136,16 +78,14 @@ impl Files {
         }
         let now = self.clock();
         if growth <= INHERITED_BYTES_MAX {
-            dir = self.room.stand_in(dir, now);
+            dir = self.allowances.stand_in(dir, now);
         }
-        let fits = |it: Arc<Limits>| {
-            now < it.until && try_subtract(&it.unasked_bytes, added) && it.take(added).is_ok()
-        };
-        if self.room.limits.get(&(dir, owner)).is_some_and(fits) {
+        let fits = |it: Arc<Limits>| it.try_take(added, now);
+        if self.allowances.limits.get(&(dir, owner)).is_some_and(fits) {
             return Ok(());
         }
         let limits = Arc::new(Box::pin(self.read_limits(dir, owner)).await);
-        self.room.limits.insert((dir, owner), limits.clone());
+        self.allowances.limits.insert((dir, owner), limits.clone());
         limits.take(added).map_err(|subject| {
             let quota = match subject {
                 QuotaSubject::Dir(path) => path.to_string(),
@@ -174,7 +114,9 @@ impl Files {
                 Err(Errno::ENOSPC)
             }
             _ => {
-                self.room.is_cluster_full.store(false, Ordering::Relaxed);
+                self.allowances
+                    .is_cluster_full
+                    .store(false, Ordering::Relaxed);
                 Ok(())
             }
         }
@@ -193,7 +135,7 @@ impl Files {
             // Without uploads, since those of this mount hold bytes that are counted as growth.
             let used = quota.usage.committed().shown(QuotaUnit::Bytes);
             let unused = quota.limits.bytes?.saturating_sub(used);
-            let left = self.room.left_of(&quota.subject);
+            let left = self.allowances.left_of(&quota.subject);
             let growth = self.growth_under(&quota.subject, owner);
             left.store(unused.saturating_sub(growth), Ordering::Relaxed);
             Some((quota.subject, left))
@@ -246,9 +188,4 @@ impl Files {
             .map(growth)
             .fold(0, u64::saturating_add)
     }
-}
-
-fn try_subtract(counter: &AtomicU64, bytes: u64) -> bool {
-    let subtract = |left: u64| left.checked_sub(bytes);
-    (counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract)).is_ok()
 }

@@ -13,10 +13,10 @@ use fuser::Errno;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use super::allowances::Allowances;
 use super::due::Activity;
 use super::file::{Content, Home, OpenFile, SharedId, View};
 use super::retries::Retries;
-use super::room::Room;
 use crate::attr::Stat;
 use crate::errno::Result;
 use crate::inodes::Inodes;
@@ -33,15 +33,15 @@ pub struct Files {
     pub(super) inodes: Arc<Inodes>,
     pub(super) handle_options: HandleOptions,
     pub(super) retries: Retries,
-    pub(super) room: Room,
+    pub(super) allowances: Allowances,
     /// For a node id, the version that all its pages in the kernel belong to.
     pub(super) cached_pages: quick_cache::sync::Cache<u64, ETag>,
     /// For a directory, when it was last found to have no default retention.
     pub(super) writable_dirs: quick_cache::sync::Cache<FileId, Duration>,
     /// Cancelled when the unmount stops waiting for the cluster.
     pub(super) given_up: CancellationToken,
-    /// Set once the contents of a lost queue are saved.
-    pub(super) queue_saved: tokio::sync::OnceCell<()>,
+    /// Locked while lost changes of the queue are saved.
+    pub(super) saving_queue: tokio::sync::Mutex<()>,
     slots: Slots,
     descriptors: Mutex<HashMap<u64, Arc<Descriptor>>>,
     last_descriptor: AtomicU64,
@@ -93,9 +93,14 @@ pub(super) struct Descriptor {
 
 impl Files {
     pub(super) fn empty(inodes: Arc<Inodes>, cache: ChunkCache) -> Files {
+        let options = &inodes.options;
+        let mut dirty = DirtyBuffers::new(inodes.client.memory(), options.dirty_bytes);
+        if let Some(dir) = options.rescue_dirs.own() {
+            dirty = dirty.with_overflow(dir.to_owned(), options.rescue_bytes);
+        }
         let handle_options = HandleOptions {
             cache,
-            dirty: DirtyBuffers::new(inodes.client.memory(), inodes.options.dirty_bytes),
+            dirty,
             posix: true,
             ..HandleOptions::default()
         };
@@ -103,11 +108,11 @@ impl Files {
             inodes,
             handle_options,
             retries: Retries::default(),
-            room: Room::new(),
+            allowances: Allowances::new(),
             cached_pages: quick_cache::sync::Cache::new(CACHED_FILES_MAX),
             writable_dirs: quick_cache::sync::Cache::new(WRITABLE_DIRS_MAX),
             given_up: CancellationToken::new(),
-            queue_saved: tokio::sync::OnceCell::new(),
+            saving_queue: ().into(),
             slots: Slots::default(),
             descriptors: Mutex::default(),
             last_descriptor: AtomicU64::new(0),

@@ -1,7 +1,7 @@
 //! Opens by a thread outside the mount's pid namespace, as when the mount runs in a container.
 //!
 //! An open that the kernel has prepared with outdated attributes usually gets ESTALE, and its second
-//! attempt is recognized by the thread's id. Without one, the two attempts must be judged alike.
+//! attempt is recognized by the thread's id. Without one, the two attempts must be treated alike.
 
 use std::time::Duration;
 

@@ -1,40 +1,49 @@
-//! The mount's part of `--write-behind`: makes the client's queue durable, and saves its contents if it
-//! cannot be committed.
+//! The mount's part of `--write-behind`: makes the client's queue durable, and saves the contents of
+//! the changes that cannot be committed.
 
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Weak;
 use std::time::Duration;
 
 use dfs_client::limits::NAME_BYTES_MAX;
 use dfs_client::types::{DfsPath, Name, Precondition};
-use dfs_client::{
-    AttrChanges, Client, Error, HandleOptions, LostChanges, LostFile, Op, Result, names,
-};
+use dfs_client::{AttrChanges, Client, Error, HandleOptions, LostChanges, LostFile, Op, Result};
 use tokio::time::{Instant, timeout_at};
 
-use super::conflict::{create, finish};
+use super::file::Home;
 use super::table::Files;
+use crate::attr::Stat;
 use crate::errno;
+use crate::rescue::RescueRecord;
 
-/// How long all conflict copies of a queue may take together. The rest go to the local disk.
+/// How long the conflict copies of some lost changes may take together. The rest go to the local disk.
 const COPIES_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Saves the queue as soon as it is lost.
+/// Saves changes as soon as they are lost.
 pub(super) async fn save_when_lost(client: Client, files: Weak<Files>) {
-    let lost = client.delegations().lost().await;
-    if let Some(files) = files.upgrade() {
-        files.save_lost(&lost).await;
+    loop {
+        client.delegations().has_lost().await;
+        let Some(files) = files.upgrade() else {
+            return;
+        };
+        files.save_lost().await;
     }
 }
 
 impl Files {
-    /// Makes all changes durable whose calls have returned, except writes that are not committed yet.
+    /// Waits for all changes whose calls have returned, except writes that are not committed yet.
     ///
     /// # Errors
-    /// EIO at the timeout, and for good once queued changes were lost.
-    pub async fn sync_queue(&self) -> errno::Result<()> {
-        let flushed = self.bounded(self.inodes.client.delegations().flush()).await;
+    /// EIO at the timeout, and once if a change of this inode or below it was lost.
+    pub async fn sync_queue(&self, inode: u64) -> errno::Result<()> {
+        if !self.inodes.options.write_behind {
+            return Ok(());
+        }
+        let delegations = self.inodes.client.delegations();
+        let flushed = match self.inodes.path(self.inodes.file_id(inode)) {
+            Ok(path) => self.bounded(delegations.flush(&path)).await,
+            Err(_) => self.bounded(delegations.drain()).await,
+        };
         flushed.map_err(|error| errno::report("fsync", &error))
     }
 
@@ -44,63 +53,40 @@ impl Files {
     /// If the mount has ever lost queued changes.
     pub(super) async fn close_queue(&self) -> Result<()> {
         let delegations = self.inodes.client.delegations();
-        let Some(lost) = delegations.close(self.given_up.cancelled()).await else {
-            return Ok(());
-        };
-        self.save_lost(&lost).await;
-        Err(lost.error())
+        delegations.close(self.given_up.cancelled()).await;
+        self.save_lost().await;
+        match delegations.stats().lost_changes {
+            0 => Ok(()),
+            count => Err(Error::failed(format!(
+                "{count} of the queued changes were not committed"
+            ))
+            .hint("the log lists them, and names the copies of their contents")),
+        }
     }
 
-    async fn save_lost(&self, lost: &LostChanges) {
-        let save = || async {
-            tracing::error!(
-                error = %lost.cause,
-                "cannot commit the queued changes; this mount rejects all further changes, so mount again"
-            );
-            // The cluster may give the numbers of the lost versions to other contents.
-            self.cached_pages.clear();
-            for (id, _) in &lost.ops {
-                if self.is_open(*id) {
-                    self.inodes.retire(self.inodes.inode_of(*id));
-                }
-                self.inodes.changed(*id, None);
-                self.expire_name(*id);
-            }
-            let lines = Vec::from_iter(lost.ops.iter().map(|(_, op)| describe(op)));
-            // One entry, because the log limits repeated messages.
-            tracing::error!(
-                changes = lines.join("; "),
-                "these changes were not committed"
-            );
-            self.save_files(&lost.files).await;
+    async fn save_lost(&self) {
+        let _saving = self.saving_queue.lock().await;
+        let all = self.inodes.client.delegations().take_lost();
+        let Some(first) = all.first() else {
+            return;
         };
-        self.queue_saved.get_or_init(save).await;
-    }
-
-    async fn save_files(&self, files: &[LostFile]) {
-        let client = self.inodes.client.without_delegations();
+        let ops = all.iter().flat_map(|lost| &lost.ops);
+        // One entry, because the log limits repeated messages.
+        tracing::error!(
+            error = %first.cause,
+            changes = Vec::from_iter(ops.clone().map(|(_, op)| describe(op))).join("; "),
+            "these queued changes were not committed"
+        );
+        for (id, _) in ops {
+            self.inodes.changed(*id, None);
+            self.expire_name(*id);
+        }
         let deadline = Instant::now() + COPIES_TIMEOUT;
-        let suffix = self.name_of_copy(&DfsPath::root(), std::process::id(), NAME_BYTES_MAX);
-        let state_dir = self.inodes.options.state_dir.as_ref();
-        let local_dir = state_dir.map(|dir| dir.join("conflicts").join(format!("queue{suffix}")));
         let mut copies = Vec::new();
-        for file in files {
-            if Instant::now() < deadline
-                && let Ok(Ok(copy)) =
-                    timeout_at(deadline, self.bounded(self.save_beside(&client, file))).await
-            {
-                self.inodes.counters.cluster_copies.inc();
-                copies.push(format!("dfs:{copy}"));
-                continue;
-            }
-            match self.save_below(local_dir.as_deref(), file).await {
-                Ok(copy) => {
-                    self.inodes.counters.local_copies.inc();
-                    copies.push(copy.display().to_string());
-                }
-                Err(error) => {
-                    tracing::error!(path = %file.path, %error, "cannot save a queued content; it is lost")
-                }
+        for lost in &all {
+            self.leave_lost_versions(lost).await;
+            for file in &lost.files {
+                copies.extend(self.save_file(file, &lost.cause, deadline).await);
             }
         }
         if !copies.is_empty() {
@@ -108,38 +94,74 @@ impl Files {
         }
     }
 
-    /// Stores a conflict copy. That fails if its directory was only queued too.
-    async fn save_beside(&self, client: &Client, file: &LostFile) -> Result<DfsPath> {
+    /// Separates the open files from their lost versions, whose numbers the cluster may give to other
+    /// contents. Their later writes go to conflict copies.
+    async fn leave_lost_versions(&self, lost: &LostChanges) {
+        for id in lost.written() {
+            for file in self.files_of(id) {
+                let mut content = file.content.lock().await;
+                if file.view.lock().home == Home::File {
+                    self.divert(&file, &mut content, &lost.cause).await;
+                }
+            }
+            self.cached_pages.remove(&self.inodes.inode_of(id));
+        }
+        self.inodes.client.delegations().allow_writes(lost);
+    }
+
+    /// Returns where it has saved a content, for the log.
+    async fn save_file(&self, file: &LostFile, cause: &Error, deadline: Instant) -> Option<String> {
+        if Instant::now() < deadline
+            && let Ok(Ok(copy)) = timeout_at(deadline, self.bounded(self.save_beside(file))).await
+        {
+            self.inodes.counters.cluster_copies.inc();
+            return Some(format!("dfs:{copy}"));
+        }
+        match self.save_on_disk(file, cause).await {
+            Ok(copy) => {
+                self.inodes.counters.local_copies.inc();
+                Some(copy.display().to_string())
+            }
+            Err(error) => {
+                tracing::error!(path = %file.path, %error, "cannot save a queued content; it is lost");
+                None
+            }
+        }
+    }
+
+    /// Stores a conflict copy. That fails if its directory was lost too.
+    async fn save_beside(&self, file: &LostFile) -> Result<DfsPath> {
+        let client = self.inodes.client.without_delegations();
         let name = Name::parse(&self.name_of_copy(&file.path, 1, NAME_BYTES_MAX))?;
-        let copy = file
-            .path
-            .parent()
-            .unwrap_or_else(DfsPath::root)
-            .join(&name)?;
+        let dir = file.path.parent().unwrap_or_else(DfsPath::root);
+        let copy = dir.join(&name)?;
+        let info = client.fs().stat_without_ranges(&dir).await?;
+        if Stat::of(&info).is_none_or(|it| it.is_under_policy) {
+            return Err(Error::failed("a bucket policy could open the copy").at(&dir));
+        }
         let mut handle = client.files().create(&copy, &HandleOptions::default());
-        handle.set_attrs(AttrChanges::mode(0o600));
+        handle.set_attrs(AttrChanges {
+            uid: self.inodes.ids.is_admin().then_some(file.reader),
+            ..AttrChanges::mode(0o600)
+        });
         handle.write_at(0, &file.content).await?;
         handle.commit().await?;
         Ok(copy)
     }
 
-    /// Writes a file to its path below a local directory.
-    async fn save_below(&self, dir: Option<&Path>, file: &LostFile) -> Result<PathBuf> {
-        let dir = dir.ok_or_else(|| Error::failed("there is no local state directory"))?;
-        let mut copy = dir.to_owned();
-        for name in file.path.names() {
-            copy.push(names::to_local(name.as_str()));
-        }
+    async fn save_on_disk(&self, file: &LostFile, cause: &Error) -> Result<PathBuf> {
+        let uid = self.inodes.ids.local_uid(file.reader);
+        let name = self.name_of_local_copy(&file.path);
+        let draft = self.start_copy(uid, &name, 0).await?;
+        let written = draft.clone();
         let content = file.content.clone();
-        let partial = dir.with_added_extension("partial");
-        let written = self.on_disk(&copy, move |copy| {
-            let local = create(&partial, 0)?;
-            local.write_all_at(&content, 0)?;
-            std::fs::create_dir_all(copy.parent().unwrap_or(copy))?;
-            finish(&local, &partial, copy, "")
-        });
-        written.await?;
-        Ok(copy)
+        self.on_disk(move || written.write_at(0, &content)).await?;
+        let record = RescueRecord {
+            path: file.path.to_string(),
+            cause: cause.message.clone(),
+            ..RescueRecord::default()
+        };
+        self.finish_copy(uid, draft, record).await
     }
 }
 

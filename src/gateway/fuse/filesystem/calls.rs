@@ -323,8 +323,8 @@ impl fuser::Filesystem for Filesystem {
         self.0.serve("fsync", req, OnStop, reply, |fs, _| async move { fs.files.fsync(fh.0).await });
     }
 
-    fn fsyncdir(&self, req: &Request, _: INodeNo, _: FileHandle, _data_only: bool, reply: ReplyEmpty) {
-        self.0.serve("fsyncdir", req, OnStop, reply, |fs, _| async move { fs.files.sync_queue().await });
+    fn fsyncdir(&self, req: &Request, dir: INodeNo, _: FileHandle, _data_only: bool, reply: ReplyEmpty) {
+        self.0.serve("fsyncdir", req, OnStop, reply, |fs, _| async move { fs.files.sync_queue(dir.0).await });
     }
 
     fn release(

@@ -121,6 +121,8 @@ fn register_delegations(registry: &mut Registry, stats: &DelegationStats) {
     registry.gauge("queued_changes", "Changes queued", stats.queued_changes);
     registry.gauge("queued_bytes", "Bytes queued", stats.queued_bytes);
     registry.counter("queue_batches", "Batches of queued changes", stats.batches);
+    let help = "Queued changes that were committed after their delegation had ended";
+    registry.counter("replayed_changes", help, stats.replayed_changes);
     let help = "Queued changes that could not be committed";
     registry.counter("lost_changes", help, stats.lost_changes);
 }

@@ -142,14 +142,14 @@ impl MountPoint {
             let error = Error::usage("the mount would cover its cache directory").at(dir.display());
             return Err(error.hint("choose a --cache-dir outside the mount point"));
         }
-        match options.state_dir.as_deref().filter(is_covered) {
+        match options.rescue_dirs.own().filter(is_covered) {
             None => Ok(()),
             Some(dir) => Err(Error::usage(format!(
                 "the mount would cover {}, where it saves writes that the cluster does not accept",
                 dir.display()
             ))
             .at(self.0.display())
-            .hint("set XDG_STATE_HOME to a directory outside the mount point")),
+            .hint("choose a --conflicts-dir outside the mount point")),
         }
     }
 }

@@ -61,6 +61,7 @@ async fn commit(user: &User, grant: &DelegationGrant, ops: Vec<Op>) -> OpResult 
     request.extensions.set(&HOLDER);
     request.extensions.set(&QueuedBatch {
         token: grant.token.clone(),
+        sequence: 1,
         stamps,
     });
     user.mutate(&request, &[]).await.unwrap().remove(0)
@@ -166,7 +167,10 @@ fn frozen_holders_delay_a_request_by_one_lease() {
         user.change(rename("/a/d", "/a/e")).await;
         assert!((4_900..5_500).contains(&began.elapsed().as_millis()));
         let late = commit(&user, &grants[0], vec![mkdir("/a/d/0/late")]).await;
-        assert_eq!(late, Err(Reason::DelegationRevoked.into()));
+        assert_eq!(
+            late.unwrap_err().reason,
+            Reason::NoSuchAncestor { depth: 2 }
+        );
         user.stop();
     });
 }

@@ -53,6 +53,7 @@ fn delegation_table_encoding_is_stable() {
         granted: WallTime(7).into(),
         recalled: Some(ShardTime(8)),
         file_ids: 9..10,
+        sequence: 12,
         quota_dirs: vec![Inode(11)],
     };
     let backoff = Backoff {
@@ -80,6 +81,7 @@ fn delegation_table_encoding_is_stable() {
     fields.set(&HOLDER);
     fields.set(&QueuedBatch {
         token: token(),
+        sequence: 3,
         stamps: vec![Stamp {
             time: WallTime(4).into(),
             file_id: Some(FileId(5)),

@@ -184,7 +184,7 @@ impl Test<'_> {
         let limit = self.pick(&[1, 2, 20, 20]);
         let view = |at, is_cached| self.view(at, after.as_ref(), limit, is_cached);
         let cached = join_all(paths.iter().map(|at| view(at, true))).await;
-        self.holder.delegations().flush().await.unwrap();
+        (self.holder.delegations().flush(&DfsPath::root()).await).unwrap();
         let stored = join_all(paths.iter().map(|at| view(at, false))).await;
         for ((at, cached), stored) in paths.iter().zip(cached).zip(stored) {
             assert_eq!(

@@ -284,7 +284,7 @@ impl Process {
     }
 
     pub fn flush(&self) -> Result<()> {
-        self.run(self.client.delegations().flush())
+        self.run(self.client.delegations().flush(&path("/")))
     }
 
     pub fn create(&self, file: &str) {

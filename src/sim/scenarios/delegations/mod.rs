@@ -1,7 +1,7 @@
 //! The holders of delegations.
 //!
 //! - `cache`: when a holder may answer a read itself
-//! - `queue`: what becomes of queued changes
+//! - `queue`: what becomes of queued changes; `replay`: after a revocation
 //! - `locks`: expanded locks
 //! - `differential`: random operations, after which the cache must equal the cluster
 //! - `fixture`: clients whose calls a test runs step by step
@@ -11,3 +11,4 @@ mod differential;
 mod fixture;
 mod locks;
 mod queue;
+mod replay;

@@ -1,21 +1,20 @@
-//! Queued changes reach the cluster in order, or their holder reports them and changes nothing more.
+//! Queued changes reach the cluster in order, or their holder reports them.
 
-use super::fixture::{CLIENT_TIMEOUT, DELAY_MAX, IDS, Process, Setup, create, remove, rename};
+use super::fixture::{CLIENT_TIMEOUT, DELAY_MAX, IDS, Process, Setup, create, rename};
+use super::replay::lost_files;
 use crate::harness::config::USER;
 use crate::harness::host::CrashKind;
 use crate::scenarios::fixture::{NODES, leader};
 use crate::workload::cross_shard_rename::path;
 use crate::workload::delegations::calls;
-use dfs_client::{Body, LostChanges, QuotaSubject, admin};
-use dfs_core::error::{Code, Reason};
+use dfs_client::{Body, admin};
+use dfs_core::error::Code;
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{Name, Precondition, QuotaChange, ReadLevel, SnapshotOrigin, Special};
-use std::sync::Arc;
+use dfs_core::types::{Name, Precondition, ReadLevel, SnapshotOrigin, Special};
 
 const FILE: &str = "/top/d/f";
 const A: &str = "/top/d/a";
 const B: &str = "/top/d/b";
-const C: &str = "/top/d/c";
 const REPLICATED: Setup = Setup {
     nodes: NODES,
     ..Setup::WRITER
@@ -28,14 +27,6 @@ fn with_queue(setup: Setup) -> (Process, Process) {
     holder.move_away(100);
     holder.queue(create(A));
     (holder, other)
-}
-
-fn lost(holder: &Process) -> Arc<LostChanges> {
-    holder.run(holder.client.delegations().lost())
-}
-
-fn lost_paths(lost: &LostChanges) -> Vec<&str> {
-    lost.files.iter().map(|file| file.path.as_str()).collect()
 }
 
 #[test]
@@ -180,11 +171,8 @@ fn a_killed_holder_leaves_all_that_it_has_flushed() {
 #[test]
 fn closing_commits_the_queue_and_returns_the_delegation() {
     let (holder, other) = with_queue(Setup::WRITER);
-    assert!(
-        holder
-            .run(holder.client.delegations().close(std::future::pending()))
-            .is_none()
-    );
+    holder.run(holder.client.delegations().close(std::future::pending()));
+    assert_eq!(holder.stats().lost_changes, 0);
     holder.kill();
     let began = other.now();
     assert!(other.exists(A));
@@ -249,62 +237,6 @@ fn a_batch_whose_reply_dies_with_the_leader_is_applied_once() {
 }
 
 #[test]
-fn a_revoked_holder_reports_its_contents_and_changes_nothing_more() {
-    let (holder, other) = Setup::WRITER.delegated();
-    holder.cut_off();
-    for op in [create(A), rename(A, B), create(C), remove(C), remove(FILE)] {
-        holder.queue(op);
-    }
-    assert!(!other.exists(B));
-    assert_eq!(holder.cached(B), None);
-    holder.reconnect();
-    let lost = lost(&holder);
-    assert!(lost.cause.is(Reason::DelegationRevoked), "{}", lost.cause);
-    assert_eq!((lost.ops.len(), lost_paths(&lost)), (5, vec![B]));
-    assert_eq!(lost.files[0].content, A);
-    holder.flush().unwrap_err();
-    holder
-        .run(calls::change(&holder.client, create(C)))
-        .unwrap_err();
-    holder
-        .run(holder.client.fs().change(create("/top/done"), IDS))
-        .unwrap_err();
-    assert!(holder.exists(FILE) && !holder.exists(B));
-}
-
-#[test]
-fn a_quota_that_rejects_a_change_leaves_exactly_those_before_it() {
-    let (holder, other) = Setup::WRITER.delegated();
-    for op in [create(A), create(B), remove(FILE), create(C)] {
-        holder.queue(op);
-    }
-    holder.freeze(true);
-    let change = QuotaChange {
-        bytes: None,
-        entries: Some(Some(3)),
-    };
-    other
-        .run(
-            other
-                .client
-                .fs()
-                .set_quota(QuotaSubject::User(USER.to_owned()), change, IDS),
-        )
-        .unwrap();
-    other.pass_ms(3_000);
-    holder.freeze(false);
-    let lost = lost(&holder);
-    assert!(lost.cause.exceeds_quota(), "{}", lost.cause);
-    assert_eq!(lost_paths(&lost), [B, C]);
-    for client in [holder, other] {
-        assert_eq!(
-            [A, B, FILE, C].map(|file| client.exists(file)),
-            [true, false, true, false]
-        );
-    }
-}
-
-#[test]
 fn a_removed_user_loses_the_queue() {
     let (holder, other) = with_queue(Setup::WRITER);
     holder.freeze(true);
@@ -317,7 +249,7 @@ fn a_removed_user_loses_the_queue() {
         )
         .unwrap();
     holder.freeze(false);
-    assert_eq!(lost_paths(&lost(&holder)), [A]);
+    assert_eq!(lost_files(&holder), [(A.into(), A.into())]);
     assert_eq!(holder.cached(A), None);
     assert!(!other.exists(A));
 }

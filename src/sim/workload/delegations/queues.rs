@@ -1,8 +1,10 @@
 //! Write-behind. A holder changes the files of one new directory after another, and another client
 //! lists them. Its invariant is `queues`:
 //!
-//! 1. The cluster always has a prefix of the holder's changes, which includes all before a flush.
-//! 2. A linearizable or follower read sees every change that has returned, unless that is lost.
+//! 1. The cluster always has a prefix of the holder's changes, which includes all before a flush. Only
+//!    changes that follow a reported loss may break that.
+//! 2. A linearizable or follower read sees every change that has returned, unless that is lost, or is
+//!    replayed after a revocation.
 //! 3. A holder that loses changes reports exactly those, with their contents.
 
 use super::calls;
@@ -43,6 +45,8 @@ pub struct Queues {
 
 struct Dir {
     path: DfsPath,
+    /// Its holder, while that is at work.
+    holder: Mutex<Option<Client>>,
     history: Mutex<History>,
 }
 
@@ -56,6 +60,8 @@ struct History {
     durable: usize,
     /// The first change that a reader has missed although it had returned.
     missed: Option<usize>,
+    /// Whether a change may have succeeded after others were lost.
+    after_loss: bool,
 }
 
 impl Queues {
@@ -91,8 +97,16 @@ impl Queues {
                     states: vec![Files::new()],
                     ..History::default()
                 });
-                self.hold(&client, Arc::new(Dir { path, history }), rng)
-                    .await;
+                self.hold(
+                    &client,
+                    Arc::new(Dir {
+                        path,
+                        holder: Mutex::default(),
+                        history,
+                    }),
+                    rng,
+                )
+                .await;
             }
             pause(rng, &self.recorder, PAUSE_MAX_MS).await;
         }
@@ -101,6 +115,7 @@ impl Queues {
     async fn hold(&self, client: &Client, dir: Arc<Dir>, rng: &mut StdRng) {
         let holder = calls::holder(client, dir.path.as_str(), true);
         calls::ask_to_write(&holder, dir.path.as_str()).await;
+        *dir.holder.lock() = Some(holder.clone());
         self.dirs.lock().push(dir.clone());
         let changed = self.change(&holder, &dir, rng).await;
         let waits = rng.random_ratio(3, 4);
@@ -109,17 +124,34 @@ impl Queues {
                 std::future::pending::<()>().await;
             }
         };
-        let lost = holder.delegations().close(give_up).await;
+        holder.delegations().close(give_up).await;
+        dir.holder.lock().take();
+        let lost = holder.delegations().take_lost();
         let stats = holder.delegations().stats();
         (0..stats.batches).for_each(|_| self.recorder.checked(BATCHES));
         (0..stats.recalls).for_each(|_| self.recorder.checked(RECALLS));
         let history = &mut *dir.history.lock();
-        let committed = history.returned - lost.as_ref().map_or(0, |lost| lost.ops.len());
-        history.durable = history.durable.max(committed);
-        if let Some(lost) = &lost {
-            self.check_loss(&dir, history, lost);
+        let committed = history.returned - stats.lost_changes as usize;
+        if !history.after_loss {
+            history.durable = history.durable.max(committed);
+            if let [lost] = &lost[..] {
+                self.check_loss(&dir, history, lost);
+            }
+            history.after_loss = lost.len() > 1;
         }
-        if let Some(error) = lost.map(|lost| lost.cause.clone()).or(changed.err())
+        if let Some(missed) = history.missed.filter(|it| *it <= committed)
+            && !history.after_loss
+            && stats.replayed_changes == 0
+        {
+            self.violation(
+                &dir,
+                format!("a read has missed change {missed}, which was neither lost nor replayed"),
+            );
+        }
+        if let Some(error) = lost
+            .first()
+            .map(|lost| lost.cause.clone())
+            .or(changed.err())
             && !self.recorder.is_excused(&error)
             && !matches!(
                 error.reason,
@@ -136,6 +168,7 @@ impl Queues {
             pause(rng, &self.recorder, CHANGE_PAUSE_MAX_MS).await;
             let stats = holder.delegations().stats();
             if self.is_over()
+                || stats.lost_changes > 0
                 || number > CHANGES / 4 && stats.write_held + stats.queued_changes == 0
             {
                 break;
@@ -158,8 +191,9 @@ impl Queues {
                 *etag = output.etag;
             }
             dir.history.lock().returned = number;
+            dir.history.lock().after_loss = holder.delegations().stats().lost_changes > 0;
             if rng.random_ratio(1, 16) {
-                holder.delegations().flush().await?;
+                holder.delegations().flush(&dir.path).await?;
                 dir.history.lock().durable = number;
             }
         }
@@ -243,6 +277,7 @@ impl Queues {
     /// Checks rules 1 and 2, and returns the files that the listing shows.
     async fn check_listing(&self, client: &Client, dir: &Dir, level: ReadLevel) -> Result<Files> {
         let returned = dir.history.lock().returned;
+        let durable = dir.history.lock().durable;
         let options = ListOptions {
             attrs: true,
             level,
@@ -266,17 +301,17 @@ impl Queues {
                 .eq(sizes.clone())
         };
         let Some(seen) = history.states.iter().rposition(is_listed) else {
-            self.violation(dir, format!("no prefix of the changes gives {sizes:?}"));
+            let has_lost = |holder: &Client| holder.delegations().stats().lost_changes > 0;
+            if !history.after_loss && !dir.holder.lock().as_ref().is_some_and(has_lost) {
+                self.violation(dir, format!("no prefix of the changes gives {sizes:?}"));
+            }
             return Ok(Files::new());
         };
         if seen < returned && level != ReadLevel::Stale {
             history.missed = Some(history.missed.unwrap_or(usize::MAX).min(seen + 1));
         }
-        if let Some(missed) = history.missed.filter(|missed| *missed <= history.durable) {
-            self.violation(
-                dir,
-                format!("a read has missed change {missed}, which was not lost"),
-            );
+        if seen < durable && level != ReadLevel::Stale {
+            self.violation(dir, format!("a read has missed durable change {durable}"));
         }
         self.recorder.checked("prefixes of a queue");
         Ok(history.states[seen].clone())

@@ -83,8 +83,8 @@ fn sizes(list: &[PageRef]) -> Vec<u16> {
     list.iter().map(|page| page.extents).collect()
 }
 
-/// The model counts in units of an odd multiple of half the alignment, so that a cut can be unaligned.
-const UNIT: u64 = (GROUP_BYTES - RANGE_ALIGN_BYTES) / 2;
+/// The model counts in units of half the alignment, so that a cut can be unaligned.
+const UNIT: u64 = RANGE_ALIGN_BYTES / 2;
 
 /// Where one unit of a file comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ fn units(extents: &[Extent]) -> Vec<Unit> {
         .collect()
 }
 
-fn cuts_a_group(model: &[Unit], at: usize) -> bool {
+fn is_unaligned(model: &[Unit], at: usize) -> bool {
     matches!(model.get(at), Some(Unit::Chunk(_, position)) if position % 2 == 1)
 }
 
@@ -124,7 +124,7 @@ fn any_extents() -> impl Strategy<Value = Vec<Extent>> {
         (1_u64..6).prop_map(|units| Extent::Hole(units * UNIT)),
         (any::<u32>(), 1_u64..6).prop_map(|(number, units)| chunk(number, units * UNIT)),
     ];
-    let inline = (any::<u8>(), 1_u64..4).prop_map(|(first, units)| {
+    let inline = (any::<u8>(), 1_u64..50).prop_map(|(first, units)| {
         let each = (0..units).map(|at| vec![first ^ at as u8; UNIT as usize]);
         Extent::Inline(each.collect::<Vec<_>>().concat().into())
     });
@@ -170,7 +170,7 @@ fn apply(store: &mut Store, file: &mut Draft, model: &mut Vec<Unit>, step: &Step
             (edited.write(store, at as u64 * UNIT, draft(data)), cuts)
         }
     };
-    if cuts.iter().any(|at| cuts_a_group(model, *at)) {
+    if cuts.iter().any(|at| is_unaligned(model, *at)) {
         assert_eq!(reason(result), Reason::UnalignedEdit);
         return false;
     }
@@ -259,7 +259,7 @@ fn page_that_overflows_in_the_middle_is_split_in_halves() {
     let mut store = Store::default();
     let before = store.commit(chunks(768), Packing::Full);
     let mut file = Draft::stored(&before);
-    let halves = draft(&[chunk(900, UNIT), chunk(901, UNIT)]);
+    let halves = draft(&[900, 901].map(|number| chunk(number, GROUP_BYTES / 2)));
     file.write(&mut store, 300 * GROUP_BYTES, halves).unwrap();
     let after = store.commit(file, Packing::Amortized);
     assert_eq!(sizes(&after), [256, 129, 128, 256]);

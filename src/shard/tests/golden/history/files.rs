@@ -108,7 +108,7 @@ pub fn contents(log: &mut Recorder) {
         write_at("/large", CHUNK, data(chunks(0..1))),
     );
     log.op(
-        "cut a verification group",
+        "cut a chunk at an unaligned offset",
         write_at("/large", 1, inline("x")),
     );
     log.op("remove /large", remove("/large", Removal::File));

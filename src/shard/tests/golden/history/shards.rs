@@ -292,30 +292,31 @@ pub fn delegations(log: &mut Recorder) {
     delegate(log, "renew", DelegationRequest::Renew(read.token.clone()));
     delegate(log, "return", DelegationRequest::Return(read.token));
     let write = delegate(log, "acquire to write", acquire(1, DelegationMode::Write)).unwrap();
-    let queue = |log: &mut Recorder, step, at| {
+    let queue = |log: &mut Recorder, step, at, sequence: u64| {
         let mut request = log
             .set
             .client
             .atomic(vec![mkdir(at).posix(PosixOptions::default())]);
         let stamp = Stamp {
             time: write.time,
-            file_id: Some(FileId(write.file_ids.start)),
+            file_id: Some(FileId(write.file_ids.start + sequence)),
         };
         let extensions = &mut request.mutation.extensions;
         extensions.set(&HolderId([1; 16]));
         extensions.set(&QueuedBatch {
             token: write.token.clone(),
+            sequence,
             stamps: vec![stamp],
         });
         log.send(step, FIRST, &request);
     };
-    queue(log, "send a queued batch", "/d/queued");
+    queue(log, "send a queued batch", "/d/queued", 1);
     let access = Access::tree(path("/d"), AccessKind::Read);
     log.step("recall", FIRST, DelegationStep::Recall(access).into());
     log.op("write as another client", mkdir("/d/other"));
     log.set.client.time += DELEGATION_TTL_MS + RECALL_GRACE_MS;
     log.step("revoke", FIRST, DelegationStep::Revoke.into());
-    queue(log, "send a batch too late", "/d/late");
+    queue(log, "send a batch after that", "/d/late", 2);
     log.op("write after that", mkdir("/d/other"));
 }
 

@@ -116,12 +116,14 @@ fn slow_returns_add_up_to_a_penalty_and_maintenance_empties_the_table() {
     set.client.time += 500_000;
     assert_eq!(set.delegate("/free", 1, Read), None);
     set.client.time += 100_000;
-    set.delegate("/free", 1, Write).unwrap();
+    let abandoned = set.delegate("/free", 1, Write).unwrap();
     set.client.time += 3_700_000;
     for _ in 0..2 {
         let due = read::leases_due(&set.state(FIRST), None, set.now(), 100).unwrap();
         set.run_task(FIRST, MaintenanceTask::DropLeases(due.found));
     }
+    // That ends the record with which its holder could still have replayed a queue.
+    set.give_back(&abandoned);
     assert!(
         set.records(FIRST)
             .0

@@ -17,7 +17,9 @@ use dfs_core::types::Replacement::Never;
 use dfs_core::types::{Attrs, ETag, FileId, Policy, Quota, Timestamp, Versioning};
 use dfs_proto::delegation::DelegationMode::{Read, Write};
 use dfs_proto::delegation::{DELEGATION_TTL_MS, DelegationGrant, HolderId, QueuedBatch, Stamp};
-use dfs_proto::{AttrChanges, EntryInfo, LockScope, Op, PosixOptions, RangeMode, Removal};
+use dfs_proto::{
+    AttrChanges, EntryInfo, LockScope, Op, OpOutput, PosixOptions, RangeMode, Removal,
+};
 
 /// Builds a batch of holder 1. Each operation comes with the offset of its file id in the range.
 fn queued(
@@ -35,11 +37,13 @@ fn queued(
         .map(|(op, _)| op.posix(PosixOptions::default()));
     let mut request = set.request_of(1, ops.collect());
     let token = grant.token.clone();
+    let sequence = read::header(&set.state(FIRST)).unwrap().revision.0 + 1;
     request.mutation.atomic = true;
-    request
-        .mutation
-        .extensions
-        .set(&QueuedBatch { token, stamps });
+    request.mutation.extensions.set(&QueuedBatch {
+        token,
+        sequence,
+        stamps,
+    });
     request
 }
 
@@ -134,11 +138,40 @@ fn a_write_delegation_ends_only_with_its_revocation() {
     assert!(!set.renews(&grant));
     set.client.time += 1_000;
     revoke(&mut set);
-    assert_eq!(
-        queue_mkdir(&mut set, &grant, "/b/d/lost", 1),
-        Some(Reason::DelegationRevoked)
-    );
     set.op(mkdir("/b/d/other"));
+}
+
+#[test]
+fn a_revoked_holder_keeps_its_file_ids_but_no_privilege() {
+    let mut set = tree(&[]);
+    let grant = set.delegate("/b/d", 1, Write).unwrap();
+    assert_blocked(set.op_of(0, mkdir("/b/d/other")));
+    set.client.time += 100 * DELEGATION_TTL_MS;
+    set.step(FIRST, DelegationStep::Revoke.into()).unwrap();
+    set.op(mkdir("/b/d/other"));
+    assert!(queue_mkdir(&mut set, &grant, "/b/d/other", 1).is_some());
+    assert_eq!(queue_mkdir(&mut set, &grant, "/b/d/late", 1), None);
+    let late = attrs_of(&set, "/b/d/late");
+    assert_eq!(late.id.0, grant.file_ids.start + 1);
+    assert!(late.ctime >= attrs_of(&set, "/b/d/other").ctime && late.ctime > grant.time);
+    assert!(queue_mkdir(&mut set, &grant, "/b/d/twin", 1).is_some());
+    set.check();
+    set.client.user = bob();
+    let forgotten = Some(Reason::DelegationRevoked);
+    assert_eq!(queue_mkdir(&mut set, &grant, "/b/d/x", 2), forgotten);
+    set.client.user = ann();
+    set.give_back(&grant);
+    assert_eq!(queue_mkdir(&mut set, &grant, "/b/d/x", 2), forgotten);
+}
+
+#[test]
+fn a_batch_is_applied_once_also_under_another_operation_id() {
+    let mut set = tree(&[]);
+    let grant = set.delegate("/b/d", 1, Write).unwrap();
+    let ops = vec![(rename("/b/d/f", "/b/d/g", Never), None)];
+    let [first, second] = [(); 2].map(|()| queued(&mut set, &grant, grant.time, ops.clone()));
+    set.send(FIRST, &first)[0].unwrap();
+    assert_eq!(set.send(FIRST, &second), [Ok(OpOutput::UNCHANGED)]);
 }
 
 #[test]
