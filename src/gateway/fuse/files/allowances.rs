@@ -1,4 +1,4 @@
-//! The cached answers with which `room` admits writes without a request.
+//! The cached answers with which `save::room` admits writes without a request.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -15,10 +15,9 @@
 //! - `reclaim`: takes expired locks again; `removed`: files that another client has removed
 //! - `versioning`: carries open files over to a copy; rejects writers below a default retention
 //! - `io`: reads and changes of content; `locks`: `fcntl` and `flock`
-//! - `room`: refuses a change that is known not to fit; `allowances`: what it caches
 //! - `follow`: moves an open file to newer versions; `pages`: keeps the kernel's pages in step
-//! - `write_behind`: makes the queue durable, and saves the contents that it loses
-//! - `commit`: makes the changes a version; `conflict`, `local_copy`: save them if that is impossible
+//! - `commit`: makes the changes a version; `save/`: refuses or saves them if that is impossible
+//! - `allowances`: the room that quotas have left
 //! - `table`: [`Files`], which finds the open files; `file`: the state of one
 //! - `owners`, `ranges`: who holds which locks; `retries`: opens that the kernel will repeat
 //! - `process`: asks `/proc` about a process's descriptors
@@ -27,12 +26,10 @@ mod allowances;
 mod attrs;
 mod close;
 mod commit;
-mod conflict;
 mod due;
 mod file;
 mod follow;
 mod io;
-mod local_copy;
 mod locks;
 mod open;
 mod owners;
@@ -42,12 +39,11 @@ mod ranges;
 mod reclaim;
 mod removed;
 mod retries;
-mod room;
+mod save;
 mod second_attempt;
 mod table;
 mod timer;
 mod unknown_caller;
 mod versioning;
-mod write_behind;
 
 pub use table::Files;

@@ -4,15 +4,20 @@ use dfs_client::limits::NAME_BYTES_MAX;
 use dfs_client::types::{DfsPath, Name};
 use dfs_client::{AttrChanges, Code, Error, Result};
 
-use super::file::{Content, Home, OpenFile};
-use super::table::Files;
+use crate::files::file::{Content, Home, OpenFile};
+use crate::files::table::Files;
 
 /// Names to try, for conflicts of one file and host within a second.
 const NAMES_MAX: u32 = 100;
 
 impl Files {
     /// Separates an open file from its file for good, because of `cause`, and saves its content.
-    pub(super) async fn divert(&self, file: &OpenFile, content: &mut Content, cause: &Error) {
+    pub(in crate::files) async fn divert(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+        cause: &Error,
+    ) {
         tracing::error!(error = %cause, "cannot commit the changes of an open file");
         if let Ok(path) = self.inodes.path(file.id.get()) {
             content.handle.set_path(path);
@@ -26,7 +31,7 @@ impl Files {
     }
 
     /// Saves the unsaved changes of a diverted file, and logs where they are.
-    pub(super) async fn save(&self, file: &OpenFile, content: &mut Content) {
+    pub(in crate::files) async fn save(&self, file: &OpenFile, content: &mut Content) {
         if !content.is_unsaved {
             file.view.lock().dirty_since = None;
             return;
@@ -105,7 +110,12 @@ impl Files {
         }
     }
 
-    pub(super) fn name_of_copy(&self, path: &DfsPath, number: u32, bytes_max: usize) -> String {
+    pub(in crate::files) fn name_of_copy(
+        &self,
+        path: &DfsPath,
+        number: u32,
+        bytes_max: usize,
+    ) -> String {
         let system = rustix::system::uname();
         let host = system.nodename().to_string_lossy();
         let name = path.name();

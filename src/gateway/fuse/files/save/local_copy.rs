@@ -12,10 +12,10 @@ use fuser::{Errno, OpenFlags};
 use tokio::task::unconstrained;
 use tokio::time::timeout;
 
-use super::file::{Content, OpenFile, Writer};
-use super::follow::is_transient;
-use super::table::Files;
 use crate::errno;
+use crate::files::file::{Content, OpenFile, Writer};
+use crate::files::follow::is_transient;
+use crate::files::table::Files;
 use crate::inodes::MAX_AGE;
 use crate::kernel::Caller;
 use crate::rescue::{Draft, RescueDirs, RescueRecord};
@@ -50,7 +50,7 @@ struct LocalCopy {
 
 impl Files {
     /// Fails with ENOSPC while the rescue copies of a writer take all the space that they may.
-    pub(super) async fn ensure_rescue_space(&self, writer: Writer) -> errno::Result<()> {
+    pub(in crate::files) async fn ensure_rescue_space(&self, writer: Writer) -> errno::Result<()> {
         let options = &self.inodes.options;
         let uid = RescueDirs::owner_for(writer.uid);
         let now = self.clock();
@@ -86,7 +86,7 @@ impl Files {
 
     /// Returns who gets the rescue copy of a file that the caller opens for writing. While several users
     /// write it, that is its owner, because none of them may get the bytes of another.
-    pub(super) fn writer_after_open(
+    pub(in crate::files) fn writer_after_open(
         &self,
         caller: &Caller,
         file: &OpenFile,
@@ -118,7 +118,7 @@ impl Files {
     }
 
     /// Returns a name for a copy of this file that no other copy has.
-    pub(super) fn name_of_local_copy(&self, path: &DfsPath) -> PathBuf {
+    pub(in crate::files) fn name_of_local_copy(&self, path: &DfsPath) -> PathBuf {
         // That leaves room for the extensions.
         let name = self.name_of_copy(path, 1, NAME_BYTES_MAX - 32);
         let name = format!("{name}-{:016x}", self.inodes.env.rng.u64());
@@ -126,7 +126,11 @@ impl Files {
     }
 
     /// Saves the changes of an open file, with its other bytes if those are few, and logs where.
-    pub(super) async fn save_locally(&self, content: &mut Content, cause: &Error) -> Result<()> {
+    pub(in crate::files) async fn save_locally(
+        &self,
+        content: &mut Content,
+        cause: &Error,
+    ) -> Result<()> {
         let path = content.handle.path().clone();
         let name = content.local_copy.get_or_insert_with(|| {
             self.inodes.counters.local_copies.inc();
@@ -175,14 +179,19 @@ impl Files {
         Ok(())
     }
 
-    pub(super) async fn start_copy(&self, uid: u32, name: &Path, size: u64) -> Result<Arc<Draft>> {
+    pub(in crate::files) async fn start_copy(
+        &self,
+        uid: u32,
+        name: &Path,
+        size: u64,
+    ) -> Result<Arc<Draft>> {
         let dirs = self.inodes.options.rescue_dirs.clone();
         let name = name.to_owned();
         let create = move || dirs.create(RescueDirs::owner_for(uid), &name, size);
         self.on_disk(create).await.map(Arc::new)
     }
 
-    pub(super) async fn finish_copy(
+    pub(in crate::files) async fn finish_copy(
         &self,
         uid: u32,
         draft: Arc<Draft>,
@@ -238,7 +247,7 @@ impl Files {
         Ok(())
     }
 
-    pub(super) async fn on_disk<T: Send + 'static>(
+    pub(in crate::files) async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> Result<T> {

@@ -14,10 +14,10 @@ use dfs_client::{QuotaInfo, QuotaSubject};
 use fuser::Errno;
 use tokio::time::timeout;
 
-use super::allowances::Limits;
-use super::file::{Content, Home, OpenFile};
-use super::table::Files;
 use crate::errno::{self, Result};
+use crate::files::allowances::Limits;
+use crate::files::file::{Content, Home, OpenFile};
+use crate::files::table::Files;
 use crate::inodes::MAX_AGE;
 
 /// How long a write waits for the cluster's answer, and how long it is not asked again without one.
@@ -42,7 +42,7 @@ impl Files {
     ///
     /// # Errors
     /// EDQUOT or ENOSPC, or why the cluster has refused earlier bytes.
-    pub(super) async fn admit(
+    pub(in crate::files) async fn admit(
         &self,
         file: &OpenFile,
         content: &mut Content,

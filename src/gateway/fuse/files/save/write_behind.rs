@@ -10,17 +10,17 @@ use dfs_client::types::{DfsPath, Name, Precondition};
 use dfs_client::{AttrChanges, Client, Error, HandleOptions, LostChanges, LostFile, Op, Result};
 use tokio::time::{Instant, timeout_at};
 
-use super::file::Home;
-use super::table::Files;
 use crate::attr::Stat;
 use crate::errno;
+use crate::files::file::Home;
+use crate::files::table::Files;
 use crate::rescue::RescueRecord;
 
 /// How long the conflict copies of some lost changes may take together. The rest go to the local disk.
 const COPIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Saves changes as soon as they are lost.
-pub(super) async fn save_when_lost(client: Client, files: Weak<Files>) {
+pub(in crate::files) async fn save_when_lost(client: Client, files: Weak<Files>) {
     loop {
         client.delegations().has_lost().await;
         let Some(files) = files.upgrade() else {
@@ -51,7 +51,7 @@ impl Files {
     ///
     /// # Errors
     /// If the mount has ever lost queued changes.
-    pub(super) async fn close_queue(&self) -> Result<()> {
+    pub(in crate::files) async fn close_queue(&self) -> Result<()> {
         let delegations = self.inodes.client.delegations();
         delegations.close(self.given_up.cancelled()).await;
         self.save_lost().await;
