@@ -151,6 +151,7 @@ pages = mmap.mmap(fd, 0)
 pages.write(b"m" * len(pages))
 try:
     os.fsync(fd)
+    print(0, flush=True)
 except OSError as error:
     print(error.errno, flush=True)
 input()
@@ -162,6 +163,8 @@ def test_mapped_pages_beyond_a_quota_stop_no_other_writer_and_are_rescued(cluste
     (mount.path / "limited").mkdir()
     with open(mount.path / "limited/image", "wb") as image:
         image.truncate(12 * MIB)
+    # Otherwise an overwrite would need no room.
+    cluster.dfs("policy", "set", f"{remote}/limited", "--versioning", "enabled")
     cluster.dfs("quota", "set", f"{remote}/limited", "--bytes", "1")
     command = [sys.executable, "-c", MAPPER, image.name]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:

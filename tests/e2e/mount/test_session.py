@@ -77,7 +77,7 @@ def test_an_unusable_mount_point_or_remote_directory_is_explained(new_mount, mou
         (remote, mount.dir / "missing", 3, "the mount point does not exist"),
         (remote, mount.log_file, 2, "the mount point is not a directory"),
         (remote, mount_a.path, 4, "already mounted (fuse.dfs)"),
-        (remote, mount.home, 2, "XDG_STATE_HOME"),
+        (remote, mount.home, 2, "--conflicts-dir"),
         (f"{remote}/missing", mount.path, 3, f"{remote}/missing"),
         (f"{remote}/file", mount.path, 4, "directory"),
     ]:

@@ -75,6 +75,22 @@ impl Ids {
         )
     }
 
+    /// Returns whether the kernel grants the caller the rights in `mask`, whatever its other groups are.
+    pub fn surely_allows(&self, caller: &Caller, stat: &Stat, mask: i32) -> bool {
+        if !self.kernel_checks || caller.uid == 0 {
+            return true;
+        }
+        let attr = self.file_attr(stat);
+        let wanted = mask as u16;
+        let mode = stat.acls.plain_mode(stat.mode);
+        let granted = match (attr.uid == caller.uid, attr.gid == caller.gid) {
+            (true, _) => mode >> 6,
+            (false, true) => mode >> 3,
+            (false, false) => mode & (mode >> 3),
+        };
+        granted & wanted == wanted
+    }
+
     /// Returns the local user that a user of the cluster appears as.
     pub fn local_uid(&self, uid: Uid) -> u32 {
         self.swap_uid(uid.0)

@@ -274,8 +274,8 @@ impl Files {
     /// keep its version, retires its node id. After `Follow::AnyGeneration`, the caller sees to the
     /// kernel's pages.
     ///
-    /// A file that another mount has rewritten with `O_TRUNC` moves in any case, but its descriptors
-    /// become stale. That also counts as `Kept`, because no new descriptor may share their pages.
+    /// A file that another mount has rewritten with `O_TRUNC` moves if it has a reader, but its
+    /// descriptors become stale. That also counts as `Kept`, because no new descriptor may share their pages.
     pub(super) async fn adopt(
         &self,
         file: &OpenFile,
@@ -289,7 +289,8 @@ impl Files {
         let versions = newest.info().zip(content.handle.info());
         let is_truncated = how == Follow::SameGeneration
             && !content.handle.is_dirty()
-            && versions.is_some_and(|(newest, own)| newest.is_truncation_of(own));
+            && versions.is_some_and(|(newest, own)| newest.is_truncation_of(own))
+            && self.has_reader(file.inode);
         let allowed = if is_truncated {
             Follow::AnyGeneration
         } else {

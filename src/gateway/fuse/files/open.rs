@@ -91,7 +91,7 @@ impl Files {
         // The kernel has checked the caller against attributes that may be a second old. And
         // `copy_file_range` and `sendfile` stop at its size without asking for a newer one. Only a
         // lookup replaces them before the open returns.
-        let is_checked = self.is_surely_allowed(caller, &stat, flags);
+        let is_checked = (self.inodes.ids).surely_allows(caller, &stat, access_mask(flags));
         let may_retry = may_retry && caller.pid.is_some();
         let needs_lookup =
             |size| may_retry && (!is_checked || known_size.is_some_and(|it| it < size));
@@ -175,22 +175,6 @@ impl Files {
             });
         (self.retries).expect_open(caller.pid, self.clock(), inode, found);
         Errno::ESTALE
-    }
-
-    /// Returns whether the kernel would let the caller open the file, whatever its other groups are.
-    pub(super) fn is_surely_allowed(&self, caller: &Caller, stat: &Stat, flags: OpenFlags) -> bool {
-        if !self.inodes.ids.kernel_checks || caller.uid == 0 {
-            return true;
-        }
-        let attr = self.inodes.ids.file_attr(stat);
-        let wanted = access_mask(flags) as u16;
-        let mode = stat.acls.plain_mode(stat.mode);
-        let granted = match (attr.uid == caller.uid, attr.gid == caller.gid) {
-            (true, _) => mode >> 6,
-            (false, true) => mode >> 3,
-            (false, false) => mode & (mode >> 3),
-        };
-        granted & wanted == wanted
     }
 
     /// Runs a request that opens a file, and records what it shows.
@@ -404,7 +388,7 @@ impl Files {
         };
         self.check_access(&newest, flags).await?;
         // The kernel checks no permission on a file that it takes for newly created.
-        if self.is_surely_allowed(caller, &newest.stat, flags) {
+        if (self.inodes.ids).surely_allows(caller, &newest.stat, access_mask(flags)) {
             Ok(Some(newest))
         } else {
             Err(Errno::ESTALE)

@@ -20,6 +20,10 @@ const FOUND_FOR: Duration = Duration::from_secs(1);
 /// How long the lookups between two attempts may take, as during a change of leader.
 const RETRY_WITHIN: Duration = Duration::from_secs(30);
 
+/// The kernel looks the last name up once more if its cached entry was outdated. Any further lookup belongs
+/// to another call.
+const LAST_LOOKUPS_MAX: u32 = 2;
+
 /// A version that was the newest when it was asked for.
 pub(super) struct Newest {
     pub handle: FileHandle,
@@ -55,10 +59,10 @@ struct Retry {
     /// The node id, if the call is an open; 0 for a create.
     opened: Option<u64>,
     found: Option<FirstAttempt>,
-    /// Whether a lookup has reached the end of the path. A later one belongs to another call.
-    is_resolved: bool,
-    /// What that lookup has found, and for an open its version.
-    seen: Option<Stat>,
+    /// The lookups that have reached the end of the path.
+    last_lookups: u32,
+    /// What the latest lookup has found and when, and for an open its version.
+    seen: Option<(Stat, Duration)>,
     looked_up: Option<Box<Newest>>,
 }
 
@@ -78,10 +82,15 @@ impl Retry {
             at,
             opened,
             found,
-            is_resolved: false,
+            last_lookups: 0,
             seen: None,
             looked_up: None,
         }
+    }
+
+    fn seen(&self, now: Duration, id: FileId) -> Option<&Stat> {
+        let (stat, at) = self.seen.as_ref()?;
+        (stat.id == id && now < *at + FOUND_FOR).then_some(stat)
     }
 }
 
@@ -124,20 +133,17 @@ impl Retries {
         place: (FileId, &Name),
     ) -> Lookup {
         let mut retries = self.0.lock();
-        let Some(retry) = retries
-            .get_mut(&thread)
-            .filter(|it| now < it.at + FOUND_FOR)
-        else {
+        let Some(retry) = retries.get_mut(&thread) else {
             return Lookup::Plain;
         };
         retry.seen = None;
         retry.looked_up = None;
-        match &retry.found {
+        match retry.found.as_ref().filter(|_| now < retry.at + FOUND_FOR) {
             Some(found) if (found.place.0, &found.place.1) == place => {
-                retry.seen = Some(found.stat.clone());
+                retry.seen = Some((found.stat.clone(), retry.at));
                 Lookup::Found(found.stat.clone())
             }
-            _ if retry.is_resolved => Lookup::Plain,
+            _ if retry.last_lookups >= LAST_LOOKUPS_MAX => Lookup::Plain,
             _ => Lookup::Fresh {
                 opens: retry.opened.is_some(),
             },
@@ -148,22 +154,26 @@ impl Retries {
     pub(super) fn end_lookup(
         &self,
         thread: Option<Pid>,
+        now: Duration,
         seen: Option<Stat>,
         newest: Option<Newest>,
     ) {
         if let Some(retry) = self.0.lock().get_mut(&thread) {
             let may_go_on = |it: &Stat| matches!(it.kind, Kind::Dir | Kind::Symlink);
-            retry.is_resolved = !seen.as_ref().is_some_and(may_go_on);
-            retry.seen = seen;
+            retry.last_lookups += u32::from(!seen.as_ref().is_some_and(may_go_on));
+            retry.seen = seen.map(|stat| (stat, now));
             retry.looked_up = newest.map(Box::new);
         }
     }
 
-    /// Returns the attributes of a file, if the lookup of the thread's second attempt has found it.
+    /// Returns the attributes of a file, if the lookup of the thread's second attempt has just found it.
     pub(super) fn seen(&self, thread: Option<Pid>, now: Duration, id: FileId) -> Option<Stat> {
-        let retries = self.0.lock();
-        let retry = retries.get(&thread).filter(|it| now < it.at + FOUND_FOR)?;
-        retry.seen.clone().filter(|it| it.id == id)
+        self.0.lock().get(&thread)?.seen(now, id).cloned()
+    }
+
+    /// Records that the thread's call has reached its last request.
+    pub(super) fn end(&self, thread: Option<Pid>) {
+        self.0.lock().remove(&thread);
     }
 
     pub(super) fn take(
@@ -176,9 +186,8 @@ impl Retries {
         let Some(retry) = self.0.lock().remove(&thread) else {
             return Attempt::First;
         };
-        if let Some(newest) = retry
-            .looked_up
-            .filter(|it| it.stat.id == id && now < retry.at + FOUND_FOR)
+        if retry.seen(now, id).is_some()
+            && let Some(newest) = retry.looked_up
         {
             return Attempt::LookedUp(newest);
         }
@@ -195,6 +204,10 @@ impl Retries {
             if let Some(found) = &mut retry.found {
                 found.newest.take_if(|_| now >= retry.at + FOUND_FOR);
             }
+            let is_old = |(_, at): &(Stat, Duration)| now >= *at + FOUND_FOR;
+            retry
+                .looked_up
+                .take_if(|_| retry.seen.as_ref().is_none_or(is_old));
             now < retry.at + RETRY_WITHIN
         });
     }

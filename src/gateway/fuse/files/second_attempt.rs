@@ -38,7 +38,8 @@ impl Files {
         }
         let found = self.plain_lookup(dir, name).await;
         let stat = found.as_ref().ok().map(|it| it.known.stat.clone());
-        self.retries.end_lookup(caller.pid, stat, None);
+        self.retries
+            .end_lookup(caller.pid, self.clock(), stat, None);
         found.map(|found| LookedUp {
             entry_ttl: Duration::ZERO,
             ..found
@@ -51,6 +52,13 @@ impl Files {
         let now = self.clock();
         let stat = Caller::with_current(|caller| self.retries.seen(caller.pid, now, id))??;
         (!self.inodes.is_name_cached(id, now)).then_some(stat)
+    }
+
+    /// Like [`just_looked_up`](Self::just_looked_up), for a change. That ends the call.
+    pub fn take_looked_up(&self, id: FileId) -> Option<Stat> {
+        let stat = self.just_looked_up(id)?;
+        Caller::with_current(|caller| self.retries.end(caller.pid));
+        Some(stat)
     }
 
     async fn plain_lookup(&self, dir: FileId, name: &Name) -> Result<LookedUp> {
@@ -78,7 +86,8 @@ impl Files {
             return None;
         }
         let stat = newest.as_ref().map(|it| it.stat.clone());
-        self.retries.end_lookup(caller.pid, stat.clone(), newest);
+        self.retries
+            .end_lookup(caller.pid, self.clock(), stat.clone(), newest);
         Some(stat.ok_or(Errno::ENOENT))
     }
 }

@@ -256,6 +256,12 @@ impl Files {
         mappable.map(|it| it.file.inode).collect()
     }
 
+    /// Returns whether any descriptor of a node id can read.
+    pub(super) fn has_reader(&self, inode: u64) -> bool {
+        let reads = |it: &Arc<Descriptor>| !it.is_uncached || it.can_map || !it.can_write;
+        (self.descriptors.lock().values()).any(|it| it.file.inode == inode && reads(it))
+    }
+
     /// Returns whether any descriptor can write the file.
     pub fn has_writer(&self, id: FileId) -> bool {
         let writes = |it: &Arc<Descriptor>| it.can_write && it.file.id.get() == id;

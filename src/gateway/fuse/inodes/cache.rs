@@ -129,7 +129,11 @@ impl Cache {
 
     /// Returns whether the mount has changed a name, or the file that had it, at or after `at`.
     pub fn entry_changed(&self, dir: FileId, name: &Name, id: FileId, at: Duration) -> bool {
-        self.name_changed(dir, name, at) || self.changed_since(Subject::Attrs(id), at)
+        self.name_changed(dir, name, at) || self.attrs_changed(id, at)
+    }
+
+    pub fn attrs_changed(&self, id: FileId, at: Duration) -> bool {
+        self.changed_since(Subject::Attrs(id), at)
     }
 
     pub fn name_changed(&self, dir: FileId, name: &Name, at: Duration) -> bool {

@@ -198,6 +198,11 @@ impl Inodes {
         told.is_some_and(|(found, until)| found == Some(id) && at < until)
     }
 
+    /// Returns whether the mount has changed a file, or the entries of a directory, within a second.
+    pub fn has_just_changed(&self, id: FileId) -> bool {
+        self.locked(|state, now| state.cache.attrs_changed(id, now.saturating_sub(MAX_AGE)))
+    }
+
     /// Returns the cached attributes of what the kernel was last told about a name.
     pub fn told(&self, dir: FileId, name: &Name) -> Option<Known> {
         self.locked(|state, now| state.cache.attrs(state.cache.name(dir, name)?.0?, now))

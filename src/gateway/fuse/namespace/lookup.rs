@@ -1,6 +1,7 @@
 //! LOOKUP, FORGET, GETATTR, ACCESS and READLINK.
 
 use super::state::Namespace;
+use crate::attr::Stat;
 use crate::errno::{self, Result};
 use crate::inodes::{Known, LookedUp};
 use crate::kernel::{Attr, Caller, Entry};
@@ -45,9 +46,37 @@ impl Namespace {
     /// Returns the attributes of an inode. `handle` is the open file on whose behalf the kernel asks.
     pub async fn getattr(&self, inode: u64, handle: Option<u64>) -> Result<Attr> {
         let known = self.known("stat", inode, handle).await?;
+        if self.may_deny_search(&known.stat) {
+            Box::pin(self.ensure_has_name(known.stat.id)).await?;
+        }
         let mut reply = self.inodes.attr(&known);
         self.show_source(&known.stat, &mut reply);
         Ok(reply)
+    }
+
+    /// Returns whether the kernel may be about to keep the caller out of a directory that it has reached
+    /// by a cached name. It asks for the attributes once more before that, and after each change of the mount.
+    fn may_deny_search(&self, stat: &Stat) -> bool {
+        let inodes = &self.inodes;
+        let is_excluded = |caller: &Caller| !inodes.ids.surely_allows(caller, stat, libc::X_OK);
+        stat.kind == Kind::Dir
+            && Caller::with_current(is_excluded).unwrap_or(false)
+            && inodes.is_name_cached(stat.id, inodes.start())
+            && !inodes.has_just_changed(stat.id)
+    }
+
+    /// Fails with ESTALE if another entry has taken the name, so that the kernel looks it up again.
+    async fn ensure_has_name(&self, id: FileId) -> Result<()> {
+        let Some((dir, name)) = self.inodes.place(id) else {
+            return Ok(());
+        };
+        match self.inodes.fetch_entry(dir, &name).await {
+            Ok(Some(found)) if found.known.stat.id != id => {
+                self.inodes.expire_name(dir, &name);
+                Err(Errno::ESTALE)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks the identity's rights, for access(2) and chdir(2). With `--allow-other` the kernel does.

@@ -32,7 +32,10 @@ impl Namespace {
         }
         let touch = (set.atime, set.mtime) == (Some(TimeOrNow::Now), Some(TimeOrNow::Now));
         let started = inodes.start();
-        let output = self.set_attrs("setattr", id, &changes, touch).await;
+        let looked_up = self.files.take_looked_up(id);
+        let output = self
+            .set_attrs("setattr", id, &changes, touch, looked_up.is_some())
+            .await;
         if matches!(output, Err(Errno::ENOENT | Errno::ESTALE))
             && self
                 .files
@@ -41,11 +44,13 @@ impl Namespace {
         {
             return self.getattr(inode, None).await;
         }
-        let Some(output) = self.unless_removed(id, output)? else {
-            return self.getattr(inode, None).await;
+        let ttl = Duration::ZERO;
+        let output = match (output, looked_up.clone()) {
+            // It was removed during the call, which counts as a change just before that.
+            (Err(Errno::ENOENT), Some(stat)) => return Ok(inodes.attr(&Known { stat, ttl })),
+            (output, _) => output?,
         };
         let mut is_exact = false;
-        let earlier = self.files.just_looked_up(id);
         let amended = inodes.amend(id, |stat| {
             let is_same_version = stat.kind == Kind::Dir || stat.version == output.etag.version.0;
             is_exact = is_same_version && stat.set(&output);
@@ -68,12 +73,11 @@ impl Namespace {
         // An open file may show another version, and have changes of its own.
         let known = match self.files.getattr(inode, None).await {
             Some(open) => open?,
-            None => match (known, earlier) {
+            None => match (known, looked_up) {
                 (Ok(known), _) => known,
                 // The change is made, and the file was removed since.
                 (Err(_), Some(mut stat)) => {
                     stat.set(&output);
-                    let ttl = Duration::ZERO;
                     Known { stat, ttl }
                 }
                 (Err(error), None) => return Err(errno::report("setattr", &error)),
@@ -83,15 +87,17 @@ impl Namespace {
     }
 
     /// Sends a change of attributes for the system call `call`. The caller records a success in the
-    /// cache. With `touch`, write permission suffices to set both times.
+    /// cache. With `touch`, write permission suffices to set both times. A file that `is_looked_up` in
+    /// this call is followed to any name.
     pub(super) async fn set_attrs(
         &self,
         call: &str,
         id: FileId,
         changes: &AttrChanges,
         touch: bool,
+        is_looked_up: bool,
     ) -> Result<OpOutput> {
-        let is_by_name = !self.may_be_open(id) && self.files.just_looked_up(id).is_none();
+        let is_by_name = !self.may_be_open(id) && !is_looked_up;
         let request = |path| async move {
             if is_by_name && let Err(error) = self.inodes.path_by_name(id) {
                 return Ok(Err(error));
@@ -114,7 +120,7 @@ impl Namespace {
                 .await;
             output.map(Ok)
         };
-        let output = if self.files.just_looked_up(id).is_some() {
+        let output = if is_looked_up {
             self.inodes.with_path(id, request).await
         } else {
             self.inodes.with_entry(id, request).await
@@ -124,15 +130,6 @@ impl Namespace {
             self.inodes.changed(id, None);
             errno::report(call, &error)
         })
-    }
-
-    /// Returns `None` if a change has failed because its file was removed during the system call. That
-    /// counts as a change just before the removal.
-    pub(super) fn unless_removed<T>(&self, id: FileId, result: Result<T>) -> Result<Option<T>> {
-        match result {
-            Err(Errno::ENOENT) if self.files.just_looked_up(id).is_some() => Ok(None),
-            result => result.map(Some),
-        }
     }
 
     /// Returns false if no descriptor can refer to a file. A call on it then came by name, and must not

@@ -93,7 +93,14 @@ impl Namespace {
             xattrs: Some(Box::new(change)),
             ..AttrChanges::default()
         };
-        self.unless_removed(id, self.set_attrs(call, id, &changes, false).await)?;
+        let is_looked_up = self.files.take_looked_up(id).is_some();
+        match self
+            .set_attrs(call, id, &changes, false, is_looked_up)
+            .await
+        {
+            Err(Errno::ENOENT) if is_looked_up => {}
+            output => drop(output?),
+        }
         self.inodes.changed(id, None);
         self.files.attrs_changed(id);
         Ok(())

@@ -110,7 +110,7 @@ impl Files {
             };
         }
         let may_read = flags.0 & libc::O_ACCMODE == libc::O_RDWR
-            || !is_under_policy && self.is_surely_allowed(caller, &stat, OpenFlags(libc::O_RDONLY));
+            || !is_under_policy && (self.inodes.ids).surely_allows(caller, &stat, libc::R_OK);
         Writer {
             uid: caller.uid,
             may_read,
