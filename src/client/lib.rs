@@ -204,6 +204,16 @@ pub use upload::rename::{CopyRename, MovedFile};
 pub use upload::write::put::Input;
 pub use version::history::RetentionEnd;
 
+// For the takeover of a mount.
+#[doc(hidden)]
+pub use dfs_core::codec;
+#[doc(hidden)]
+pub use dfs_env::Clock;
+#[doc(hidden)]
+pub use handle::{HandleRestorer, HandleSaver, SavedHandle, SavedSources};
+#[doc(hidden)]
+pub use lock::SavedLocks;
+
 // For `dfs-import`, which retries and paces its requests as this crate does.
 #[doc(hidden)]
 pub use conn::retry::{Backoff, Retry};

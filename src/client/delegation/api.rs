@@ -21,7 +21,7 @@ const RETURN_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The API for a client's delegations and its queue. Returned by [`Client::delegations`].
 #[derive(Clone, Copy)]
-pub struct Delegations<'a>(Option<&'a Holder>);
+pub struct Delegations<'a>(pub(super) Option<&'a Holder>);
 
 impl Client {
     /// Returns a client for a mount, which takes delegations of the trees that it is busy in. They save

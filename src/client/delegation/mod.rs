@@ -14,6 +14,7 @@
 //!
 //! From the top layer down:
 //!
+//! - `handover`: returns all for a while
 //! - `api`: [`Delegations`]; `guard`: delays a return
 //! - `reads`, `changes`: the intercepted requests
 //! - `lifecycle`: acquires, renews and returns a delegation; `sender`: commits the queue
@@ -30,6 +31,7 @@ mod conditions;
 mod demand;
 mod footprint;
 mod guard;
+mod handover;
 mod holder;
 mod leases;
 mod lifecycle;

@@ -65,6 +65,12 @@ impl Buffer {
         }
     }
 
+    /// Returns a buffer that another process has spilled.
+    pub(super) fn of(place: Arc<Place>, spilled: Spilled) -> Buffer {
+        let state = Mutex::new(State::Spilled(Arc::new(spilled)));
+        Buffer { place, state }
+    }
+
     /// Adds the first bytes of `data`. The buffer is full at `bytes_max`.
     pub(super) fn push(&self, data: &[u8], bytes_max: usize) -> Pushed {
         let State::Open(permit, block) = &mut *self.state.lock() else {

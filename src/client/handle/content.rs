@@ -21,34 +21,34 @@ const KEPT_MEMORY_BYTES_MAX: u64 = MIB;
 /// 3. `dirty` covers every byte from `appended_from` to `size`.
 #[derive(Default)]
 pub(super) struct Content {
-    base: Pieces<ContentSource>,
-    base_size: u64,
+    pub(super) base: Pieces<ContentSource>,
+    pub(super) base_size: u64,
     /// The smallest size since the base.
-    kept: u64,
-    dirty: Pieces<ContentSource>,
-    dirty_bytes: DirtyBytes,
+    pub(super) kept: u64,
+    pub(super) dirty: Pieces<ContentSource>,
+    pub(super) dirty_bytes: DirtyBytes,
     /// The dirty ranges that were last written as entire pages of a mapping.
-    mapped: Pieces<()>,
-    size: u64,
+    pub(super) mapped: Pieces<()>,
+    pub(super) size: u64,
     /// The size to which a truncation has extended the file; 0: none has.
-    extended_to: u64,
+    pub(super) extended_to: u64,
     /// Where the bytes start that were only appended, and so may go to another offset.
-    appended_from: Option<u64>,
+    pub(super) appended_from: Option<u64>,
     /// It has been made shorter.
-    is_truncated: bool,
+    pub(super) is_truncated: bool,
     /// It has been emptied, and starts a new generation.
-    is_replaced: bool,
+    pub(super) is_replaced: bool,
 }
 
 /// The total lengths of the dirty pieces.
 #[derive(Default)]
-struct DirtyBytes {
+pub(super) struct DirtyBytes {
     holes: u64,
     data: u64,
 }
 
 impl DirtyBytes {
-    fn of(pieces: &Pieces<ContentSource>) -> DirtyBytes {
+    pub(super) fn of(pieces: &Pieces<ContentSource>) -> DirtyBytes {
         let mut bytes = DirtyBytes::default();
         for (_, piece) in pieces.iter() {
             *bytes.total_for(piece) += piece.len;

@@ -11,7 +11,7 @@ const MOVES_MAX: usize = 4;
 
 /// For each recent move, oldest first, the earlier bytes that were not read or written since.
 #[derive(Default)]
-pub(super) struct StalePages(VecDeque<Pieces<ContentSource>>);
+pub(super) struct StalePages(pub(super) VecDeque<Pieces<ContentSource>>);
 
 impl StalePages {
     /// Records the bytes that the handle had before a move.

@@ -11,6 +11,7 @@
 //! only, until a commit makes them the next version.
 //!
 //! - `file`: the handle; `options`: its settings; `write`: its changes
+//! - `handover`: passes it to another process
 //! - `commit`: how it becomes a version; `plan`: the body of that write; `in_flight`: its request
 //! - `compaction`: the unchanged bytes that a commit stores again
 //! - `outcome`: records the reply; `rebase`: moves the handle to a newer version
@@ -25,6 +26,7 @@ mod compaction;
 mod content;
 mod dirty;
 mod file;
+mod handover;
 mod in_flight;
 mod mapping;
 mod options;
@@ -43,6 +45,7 @@ mod write;
 
 pub use dirty::DirtyBuffers;
 pub use file::FileHandle;
+pub use handover::{HandleRestorer, HandleSaver, SavedHandle, SavedSources};
 pub use options::HandleOptions;
 pub use rebase::{Follow, Refreshed};
 pub use slice::FileSlice;

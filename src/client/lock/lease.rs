@@ -6,6 +6,7 @@ use crate::lock::send::{Grant, millis};
 use crate::state::lease_time::{RENEWAL_DIVISOR, lease_clock, trusted_until};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_proto::LeaseOp;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
@@ -21,7 +22,9 @@ fn remaining(sent_at: Duration, ttl: Duration, now: Duration) -> Duration {
     trusted_until(sent_at, ttl).saturating_sub(now)
 }
 
-struct State {
+/// What the holder knows about its lease.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct State {
     grant: Grant,
     /// Why the lease is lost. It stays lost, whatever the shard says later.
     lost: Option<Error>,
@@ -60,20 +63,30 @@ impl Lease {
         if lease_clock(client.env()) > grant.sent_at + ttl / RENEWAL_DIVISOR {
             grant = renew(client, &grant, ttl).await?;
         }
+        let state = State {
+            grant,
+            lost: None,
+            is_revoked: false,
+            failure: None,
+        };
+        Ok(Lease::resume(client, state, ttl))
+    }
+
+    /// Renews a lease from this state on, unless it is lost.
+    pub(super) fn resume(client: &Client, state: State, ttl: Duration) -> (Arc<Lease>, Renewer) {
         let lease = Arc::new(Lease {
             client: client.clone(),
             ttl,
-            state: watch::Sender::new(State {
-                grant,
-                lost: None,
-                is_revoked: false,
-                failure: None,
-            }),
+            state: watch::Sender::new(state),
         });
         let (stop, stopped) = oneshot::channel();
         let task = Box::pin(lease.clone().hold(stopped));
         client.env().spawn.spawn("lease renewal", task);
-        Ok((lease, Renewer(stop)))
+        (lease, Renewer(stop))
+    }
+
+    pub(super) fn state(&self) -> State {
+        self.state.borrow().clone()
     }
 
     pub(super) fn grant(&self) -> Grant {

@@ -30,13 +30,13 @@ use tokio::time::{sleep, timeout};
 /// A change has an unknown outcome if it fails with `may_have_happened`, or if its future is dropped.
 /// It may then take effect later. Such an unlock or shared lock therefore loses the lease.
 pub struct RangeLocks {
-    client: Client,
-    file: FileId,
-    ttl: Duration,
-    state: Mutex<State>,
+    pub(super) client: Client,
+    pub(super) file: FileId,
+    pub(super) ttl: Duration,
+    pub(super) state: Mutex<State>,
     /// Held while a change is in flight, but not while it waits for another owner. True if
     /// there is no lease, but a change of unknown outcome may have started one.
-    changing: tokio::sync::Mutex<bool>,
+    pub(super) changing: tokio::sync::Mutex<bool>,
 }
 
 /// Loses a lease when it is dropped, unless the change that might weaken its ranges has an outcome.
@@ -51,15 +51,15 @@ impl Drop for InDoubt<'_> {
     }
 }
 
-struct State {
+pub(super) struct State {
     /// The path of the file while there is no lease, which knows its own.
-    path: DfsPath,
+    pub(super) path: DfsPath,
     /// The id of the lease, or of the next one.
-    id: LeaseId,
-    lease: Option<(Arc<Lease>, Renewer)>,
-    activity: Activity,
+    pub(super) id: LeaseId,
+    pub(super) lease: Option<(Arc<Lease>, Renewer)>,
+    pub(super) activity: Activity,
     /// Set while the shard may have the lease as `ByteRange::EXPANDED`.
-    expansion: Option<Expansion>,
+    pub(super) expansion: Option<Expansion>,
 }
 
 impl Locks<'_> {

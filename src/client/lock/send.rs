@@ -8,6 +8,7 @@ use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, WallTime};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{Effect, FileLocation, LeaseOp, LeaseTarget, LockToken, Op};
 use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// Timeout of one attempt of a query. The leader holds a poll for a second.
@@ -17,7 +18,7 @@ const QUERY_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const MOVES_MAX: usize = 16;
 
 /// A lease as a shard has last confirmed it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Grant {
     pub token: LockToken,
     pub shard: GroupId,

@@ -7,10 +7,12 @@
 //! - `extents`: those that have been fetched
 //! - `ticket`: the requests that need the read ticket, and its renewal
 //! - `pin`: keeps the pages of a dropped version for as long as it is open
+//! - `handover`: passes it to another process
 //! - `state`: whether its chunks are stored, offline or lost
 //! - `history`: the versioning of a tree; erases and locks single versions
 
 mod extents;
+mod handover;
 pub(crate) mod history;
 mod open;
 mod pin;
@@ -18,5 +20,6 @@ mod state;
 mod ticket;
 
 pub(crate) use extents::PlacedExtent;
+pub(crate) use handover::SavedVersion;
 pub(crate) use open::{OpenVersion, bad_extents, place_extents};
 pub(crate) use state::UnreadableChunks;

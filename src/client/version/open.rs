@@ -23,11 +23,11 @@ pub(crate) struct OpenVersion {
     pub(crate) path: DfsPath,
     pub(crate) file: FileInfo,
     pub(crate) xattrs: Xattrs,
-    cached: parking_lot::Mutex<ExtentCache>,
+    pub(super) cached: parking_lot::Mutex<ExtentCache>,
     /// Locked while a page is fetched.
-    fetching: Mutex<()>,
+    pub(super) fetching: Mutex<()>,
     /// `None` unless the content is paged.
-    hold: Option<(Arc<Ticket>, Pin)>,
+    pub(super) hold: Option<(Arc<Ticket>, Pin)>,
 }
 
 impl Files<'_> {

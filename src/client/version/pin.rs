@@ -28,20 +28,26 @@ enum Need {
 }
 
 /// The reader's end of the task. Dropping it releases the pin in the background.
-pub(super) struct Pin(watch::Sender<Need>);
+pub(super) struct Pin {
+    pub(super) id: PinId,
+    need: watch::Sender<Need>,
+}
 
 impl Pin {
     pub(super) fn start(env: &Env, ticket: Arc<Ticket>) -> Pin {
+        Pin::with_id(env, ticket, PinId(env.rng.bytes16()))
+    }
+
+    pub(super) fn with_id(env: &Env, ticket: Arc<Ticket>, id: PinId) -> Pin {
         let (sender, need) = watch::channel(Need::Later);
-        let id = PinId(env.rng.bytes16());
         env.spawn.spawn("pin", Box::pin(hold(ticket, id, need)));
-        Pin(sender)
+        Pin { id, need: sender }
     }
 
     /// Pins without the usual delay. Does not wait: the cluster keeps a dropped version for long
     /// enough, and a read from a minority must go on although it cannot pin.
     pub(super) fn hurry(&self) {
-        self.0.send_if_modified(|need| {
+        self.need.send_if_modified(|need| {
             let is_later = *need == Need::Later;
             if is_later {
                 *need = Need::Now;
@@ -52,8 +58,8 @@ impl Pin {
 
     /// Releases the pin, if there is one, and waits briefly until that is done.
     pub(super) async fn release(&self) {
-        self.0.send_replace(Need::Release);
-        let _ = timeout(RELEASE_WAIT_MAX, self.0.closed()).await;
+        self.need.send_replace(Need::Release);
+        let _ = timeout(RELEASE_WAIT_MAX, self.need.closed()).await;
     }
 }
 

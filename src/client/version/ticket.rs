@@ -7,6 +7,7 @@ use dfs_core::limits::TICKET_TTL_MS;
 use dfs_core::types::PinId;
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{ExtentPage, ReadTicket, RenewalTicket};
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -29,12 +30,39 @@ struct Current {
     received: Instant,
 }
 
+/// A [`Ticket`] on its way to another process.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedTicket {
+    ticket: ReadTicket,
+    renewal: Option<Box<RenewalTicket>>,
+    age: Duration,
+}
+
 impl Ticket {
     pub(super) fn new(rpc: Rpc, ticket: ReadTicket, renewal: Option<RenewalTicket>) -> Ticket {
         let current = Mutex::new(Current {
             ticket,
             renewal: renewal.map(Box::new),
             received: Instant::now(),
+        });
+        Ticket { rpc, current }
+    }
+
+    pub(super) async fn save(&self) -> SavedTicket {
+        let current = self.current.lock().await;
+        SavedTicket {
+            ticket: current.ticket,
+            renewal: current.renewal.clone(),
+            age: current.received.elapsed(),
+        }
+    }
+
+    pub(super) fn restore(rpc: Rpc, saved: SavedTicket) -> Ticket {
+        let now = Instant::now();
+        let current = Mutex::new(Current {
+            ticket: saved.ticket,
+            renewal: saved.renewal,
+            received: now.checked_sub(saved.age).unwrap_or(now),
         });
         Ticket { rpc, current }
     }

@@ -46,6 +46,8 @@ struct State {
     file: Option<Arc<CacheFile>>,
     queue: Vec<(ChunkRange, Bytes)>,
     is_writing: bool,
+    /// Nothing is queued, so no writer opens a file.
+    is_closed: bool,
     paused_until: Duration,
     /// The last read that timed out. No other starts while it runs.
     late_read: Weak<()>,
@@ -75,19 +77,44 @@ impl DiskCache {
     /// warning and tries again later. A disk that hangs occupies the blocking threads of `env`, so
     /// that should not be the client's.
     pub async fn open(env: Env, dir: PathBuf, cluster: ClusterId, capacity_bytes: u64) -> Self {
-        let shared = Arc::new(Shared {
-            env: env.clone(),
+        let cache = DiskCache::closed(env, dir, cluster, capacity_bytes);
+        cache.reopen().await;
+        cache
+    }
+
+    /// Returns a cache that has no file and stores nothing until [`reopen`](Self::reopen).
+    #[doc(hidden)]
+    pub fn closed(env: Env, dir: PathBuf, cluster: ClusterId, capacity_bytes: u64) -> Self {
+        let state = State {
+            is_closed: true,
+            ..State::default()
+        };
+        DiskCache(Arc::new(Shared {
+            env,
             dir,
             cluster,
             capacity_bytes,
-            state: Mutex::default(),
+            state: Mutex::new(state),
             written: Notify::new(),
-        });
-        let cache = DiskCache(shared.clone());
-        if let Err(error) = env.run_blocking(move || shared.open_file()).await {
-            cache.0.report("use the cache directory", &error);
+        }))
+    }
+
+    /// Opens the file of a closed cache.
+    #[doc(hidden)]
+    pub async fn reopen(&self) {
+        let shared = self.0.clone();
+        if let Err(error) = self.0.env.run_blocking(move || shared.open_file()).await {
+            self.0.report("use the cache directory", &error);
         }
-        cache
+        self.0.state.lock().is_closed = false;
+    }
+
+    /// Writes the queued groups, and leaves the file to another process.
+    #[doc(hidden)]
+    pub async fn close(&self) {
+        self.0.state.lock().is_closed = true;
+        self.flush().await;
+        self.0.state.lock().file = None;
     }
 
     /// Returns the counters, for metrics.
@@ -121,7 +148,8 @@ impl DiskCache {
     /// Queues a group, which must have been verified. Never waits.
     pub(super) fn insert(&self, group: ChunkRange, data: Bytes) {
         let mut state = self.0.state.lock();
-        if state.queue.len() >= QUEUED_GROUPS_MAX || self.0.env.clock.now() < state.paused_until {
+        let is_paused = state.is_closed || self.0.env.clock.now() < state.paused_until;
+        if is_paused || state.queue.len() >= QUEUED_GROUPS_MAX {
             state.stats.dropped += 1;
             return;
         }

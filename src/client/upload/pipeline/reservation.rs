@@ -23,6 +23,7 @@ use dfs_core::types::{
 use dfs_proto::call::client as call;
 use dfs_proto::{Effect, EntryRef, Op, OpOutput, Origin, Proof, UploadRef, WriteTicket};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,18 @@ pub(super) struct StagedTotals {
     pub(super) data_bytes: u64,
 }
 
+/// An [`Upload`] on its way to another process.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedUpload {
+    reference: UploadRef,
+    chunk_bytes: u64,
+    redundancy: Redundancy,
+    compression: Compression,
+    place: UploadPlace,
+}
+
 /// Where an upload was last seen.
+#[derive(Clone, Serialize, Deserialize)]
 struct UploadPlace {
     origin: Origin,
     path: DfsPath,
@@ -105,6 +117,31 @@ impl Uploader {
 }
 
 impl Upload {
+    pub(super) fn save(&self) -> SavedUpload {
+        SavedUpload {
+            reference: self.reference.clone(),
+            chunk_bytes: self.chunk_bytes,
+            redundancy: self.redundancy,
+            compression: self.compression,
+            place: self.place.lock().clone(),
+        }
+    }
+
+    /// Returns the upload of another process, to keep it alive. It does not know what that has staged.
+    pub(super) fn restore(saved: SavedUpload, uploader: &Uploader) -> Upload {
+        Upload {
+            uploader: uploader.clone(),
+            reference: saved.reference,
+            chunk_bytes: saved.chunk_bytes,
+            redundancy: saved.redundancy,
+            compression: saved.compression,
+            stager: Batcher::serial(),
+            totals: Mutex::default(),
+            place: Mutex::new(saved.place),
+            ticket: None.into(),
+        }
+    }
+
     /// Returns the entire chunk that `len` bytes with this hash become in this upload.
     pub(super) fn chunk_of(&self, hash: ChunkHash, len: u32) -> ChunkRange {
         let redundancy = self.redundancy.for_chunk(len);
@@ -250,11 +287,15 @@ impl Upload {
     async fn keep_alive(&self) -> Infallible {
         loop {
             tokio::time::sleep(EXTEND_INTERVAL).await;
-            let extend = ChangeRequest::new(vec![self.stage_op(0, Vec::new())]);
-            if let Err(error) = Box::pin(self.send(extend)).await {
-                tracing::debug!(%error, "cannot extend a reservation");
-            }
+            self.extend().await;
             *self.ticket.lock().await = None;
+        }
+    }
+
+    pub(super) async fn extend(&self) {
+        let extend = ChangeRequest::new(vec![self.stage_op(0, Vec::new())]);
+        if let Err(error) = Box::pin(self.send(extend)).await {
+            tracing::debug!(%error, "cannot extend a reservation");
         }
     }
 

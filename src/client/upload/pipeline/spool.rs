@@ -4,7 +4,7 @@
 
 use crate::api::error::exactly;
 use crate::rpc::call::Destination;
-use crate::upload::pipeline::reservation::Upload;
+use crate::upload::pipeline::reservation::{SavedUpload, Upload};
 use crate::upload::pipeline::store::{LastChunk, Pipeline, StoreOptions};
 use crate::upload::pipeline::uploader::Uploader;
 use crate::upload::source::UploadSource;
@@ -17,6 +17,7 @@ use dfs_proto::{Op, PosixOptions, Proof};
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,6 +46,14 @@ pub(crate) struct Spool {
     /// An offset at which each stored chunk is staged.
     offsets: Mutex<BTreeMap<ChunkId, u64>>,
     _stop: watch::Sender<()>,
+}
+
+/// A [`Spool`] on its way to another process.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedSpool {
+    upload: SavedUpload,
+    end: u64,
+    offsets: BTreeMap<ChunkId, u64>,
 }
 
 impl SpoolOptions {
@@ -89,6 +98,35 @@ impl Spool {
             offsets: Mutex::default(),
             _stop: stop,
         })
+    }
+
+    pub(crate) fn save(&self) -> SavedSpool {
+        SavedSpool {
+            upload: self.upload.save(),
+            end: self.bytes(),
+            offsets: self.offsets.lock().clone(),
+        }
+    }
+
+    /// Keeps the chunks of another process's spool referenced. Store nothing in it: that process may still
+    /// be doing so.
+    pub(crate) fn restore(saved: SavedSpool, options: &SpoolOptions) -> Spool {
+        let upload = Arc::new(Upload::restore(saved.upload, &options.uploader));
+        let (stop, stopped) = watch::channel(());
+        let kept = keep_reserved(upload.clone(), stopped, options.open.subscribe());
+        let extended = upload.clone();
+        let task = Box::pin(async move {
+            // The interval would start again with each process, and might never end.
+            extended.extend().await;
+            kept.await;
+        });
+        options.uploader.client.env().spawn.spawn("spool", task);
+        Spool {
+            upload,
+            end: AtomicU64::new(saved.end),
+            offsets: Mutex::new(saved.offsets),
+            _stop: stop,
+        }
     }
 
     /// Returns how many bytes it was given to store.
