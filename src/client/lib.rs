@@ -166,7 +166,9 @@ pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots, Versi
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
 #[doc(hidden)]
-pub use delegation::{DelegationOptions, DelegationStats, Delegations, LostChanges, LostFile};
+pub use delegation::{
+    DelegationOptions, DelegationStats, Delegations, LostChanges, LostFile, SavedLosses,
+};
 pub use download::GetOptions;
 pub use download::cache::disk::{DiskCache, DiskCacheStats};
 pub use download::cache::{CacheStats, ChunkCache};

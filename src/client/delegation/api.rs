@@ -84,7 +84,7 @@ impl Delegations<'_> {
     /// Returns the changes that were lost since the last call. The files that they have written reject
     /// further writes until [`allow_writes`](Self::allow_writes).
     pub fn take_lost(self) -> Vec<Arc<LostChanges>> {
-        let take = |holder: &Holder| holder.locked(|it, _| std::mem::take(&mut it.losses.new));
+        let take = |holder: &Holder| holder.update(|it, _| std::mem::take(&mut it.losses.new));
         self.0.map_or_else(Vec::new, take)
     }
 

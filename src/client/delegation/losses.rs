@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, FileId, Precondition, Uid};
 use dfs_proto::{Body, Effect, Op, RequestedRole};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -46,6 +47,14 @@ pub(super) struct Losses {
     incomplete: BTreeMap<FileId, Arc<Error>>,
     /// Files whose handles may be at a lost version. Another client's can have the same number.
     unwritable: BTreeMap<FileId, Arc<Error>>,
+}
+
+/// The part of [`Losses`] that outlasts a takeover. The causes are in the log.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct UnreportedLosses {
+    /// Each with whether it is an ancestor.
+    pub paths: Vec<(DfsPath, bool)>,
+    pub incomplete: Vec<FileId>,
 }
 
 struct Mark {
@@ -126,6 +135,23 @@ impl Losses {
         }
     }
 
+    pub fn save(&self) -> UnreportedLosses {
+        let paths = self.unreported.iter();
+        UnreportedLosses {
+            paths: Vec::from_iter(paths.map(|(path, it)| (path.clone(), it.is_ancestor))),
+            incomplete: self.incomplete.keys().copied().collect(),
+        }
+    }
+
+    pub fn restore(&mut self, saved: UnreportedLosses) {
+        let error = Arc::new(loss_error("before a takeover"));
+        for (path, is_ancestor) in saved.paths {
+            self.mark(path, is_ancestor, &error);
+        }
+        let incomplete = saved.incomplete.into_iter();
+        (self.incomplete).extend(incomplete.map(|id| (id, error.clone())));
+    }
+
     fn is_empty(&self) -> bool {
         self.unreported.is_empty() && self.incomplete.is_empty() && self.unwritable.is_empty()
     }
@@ -167,9 +193,7 @@ impl LostChanges {
 
     /// Returns the error of the calls that depend on them.
     pub fn error(&self) -> Error {
-        let why = &self.cause.message;
-        Error::failed(format!("a queued change could not be committed ({why})"))
-            .hint("the mount's log lists the lost changes, and names the copies of their contents")
+        loss_error(&self.cause.message)
     }
 }
 
@@ -184,6 +208,11 @@ impl LostFile {
             self.path = path;
         }
     }
+}
+
+fn loss_error(why: &str) -> Error {
+    Error::failed(format!("a queued change could not be committed ({why})"))
+        .hint("the mount's log lists the lost changes, and names the copies of their contents")
 }
 
 fn reader_of(change: &QueuedChange) -> Uid {

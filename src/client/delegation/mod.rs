@@ -45,6 +45,7 @@ mod tree;
 
 pub use api::Delegations;
 pub(crate) use guard::DelegationGuard;
+pub use handover::SavedLosses;
 pub use holder::DelegationOptions;
 pub use losses::{LostChanges, LostFile};
 pub use state::DelegationStats;

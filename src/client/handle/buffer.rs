@@ -68,7 +68,11 @@ impl Buffer {
     /// Returns a buffer that another process has spilled.
     pub(super) fn of(place: Arc<Place>, spilled: Spilled) -> Buffer {
         let state = Mutex::new(State::Spilled(Arc::new(spilled)));
-        Buffer { place, state }
+        Buffer {
+            place,
+            overflow: None,
+            state,
+        }
     }
 
     /// Adds the first bytes of `data`. The buffer is full at `bytes_max`.

@@ -11,9 +11,10 @@ use dfs_core::config::units::{exact_size, parse_size};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::DfsPath;
-use dfs_gateway_fuse::{Mount, MountOptions, MountPoint, RescueDirs};
+use dfs_gateway_fuse::{Ending, Mount, MountOptions, MountPoint, Predecessor, RescueDirs};
 use dfs_json::MountReadyJson;
 use futures::FutureExt;
+use sd_notify::NotifyState;
 use std::path::{Path, PathBuf};
 
 /// The least `--dirty-size`: the largest write that the kernel sends.
@@ -26,6 +27,9 @@ dfs mount /projects ~/projects
 # Mount in the background, and unmount later
 dfs mount --daemon /projects ~/projects
 fusermount3 -u ~/projects
+
+# Replace the process of such a mount while programs use it
+dfs mount --daemon --takeover /projects ~/projects
 
 # As root, let all local users read the whole cluster
 dfs mount --read-only --allow-other / /mnt/dfs
@@ -89,7 +93,7 @@ pub struct Args {
     dirty_size: Option<u64>,
     /// Mount nothing, and list your rescue copies on this machine: writes that the cluster has not
     /// taken. For root, list those of all users
-    #[arg(long, conflicts_with_all = ["remote", "mount_point", "daemon"])]
+    #[arg(long, conflicts_with_all = ["remote", "mount_point", "daemon", "takeover"])]
     conflicts: bool,
     /// Keep rescue copies in DIR/UID (default: ~/.local/state/dfs/conflicts, and those of other users
     /// in /var/lib/dfs-conflicts/UID)
@@ -98,6 +102,10 @@ pub struct Args {
     /// Refuse the writes of a local user whose rescue copies take this much space (default: 10GiB)
     #[arg(long, value_name = "SIZE", value_parser = parse_conflicts_size)]
     conflicts_size: Option<u64>,
+    /// Replace the process that serves MOUNTPOINT, if there is one. Programs keep their open files and
+    /// locks. If this fails, that process serves on
+    #[arg(long)]
+    takeover: bool,
     /// Return once the mount is ready, and keep serving it in the background
     #[arg(long)]
     pub daemon: bool,
@@ -122,7 +130,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (point, mount) = tokio::select! {
         biased;
         () = stop.clone() => return Err(Error::new(Code::Interrupted, "interrupted").into()),
-        prepared = prepare(mount_point, options, cx) => prepared?,
+        prepared = prepare(mount_point, args.takeover, options, cx) => prepared?,
     };
     let log = args.daemon.then(|| daemon::open_log(args.log_file));
     let log = log.transpose()?;
@@ -132,12 +140,24 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             daemon::leave_terminal(log);
         }
         tracing::info!("{path}: mounted {remote}");
+        if args.takeover {
+            become_main_process();
+        }
         show_ready(cx, &path);
     };
     let second_signal = stop.clone().then(|()| stop_signal());
-    mount.run(point, ready, stop, second_signal).await?;
+    if mount.run(point, ready, stop, second_signal).await? == Ending::TakenOver {
+        std::process::exit(0);
+    }
     tracing::info!("{path}: unmounted");
     Ok(())
+}
+
+/// Keeps systemd from stopping the service when the former process exits. Does nothing outside a service.
+fn become_main_process() {
+    if let Err(error) = sd_notify::notify(&[NotifyState::MainPid(std::process::id())]) {
+        tracing::warn!(%error, "cannot notify systemd");
+    }
 }
 
 fn rescue_dirs(args: &Args) -> Result<RescueDirs> {
@@ -179,17 +199,33 @@ fn mount_options(args: &Args, remote: &str, cx: &Context) -> Result<MountOptions
 }
 
 /// Checks everything that can be checked before mounting, the local things first.
-async fn prepare(path: &Path, options: MountOptions, cx: &Context) -> Result<(MountPoint, Mount)> {
-    let point = MountPoint::prepare(&cx.env, path, &options).await?;
+async fn prepare(
+    path: &Path,
+    takeover: bool,
+    options: MountOptions,
+    cx: &Context,
+) -> Result<(MountPoint, Mount)> {
+    let predecessor = if takeover {
+        Predecessor::find(&cx.env, path, &options).await?
+    } else {
+        None
+    };
+    let (point, env) = match &predecessor {
+        Some(it) => (it.point().clone(), it.env().clone()),
+        None => (
+            MountPoint::prepare(&cx.env, path, &options).await?,
+            cx.env.clone(),
+        ),
+    };
     let (identity, file) = cx.identity()?;
     let file = absolute(&file)?;
     let mut connect = cx.connect_options(&identity)?;
     connect.timeout = options.timeout;
     connect.wait_for_quorum = true;
-    let client = Client::connect(cx.env.clone(), connect).await?;
+    let client = Client::connect(env.clone(), connect).await?;
     let renewal = client.clone().keep_renewed(identity, file);
     cx.env.spawn.spawn("certificate renewal", renewal);
-    let mount = Mount::new(client, cx.env.clone(), options).await;
+    let mount = Mount::new(client, env, options, predecessor).await;
     let mount = mount.map_err(|error| match error.code {
         // The usual hint names a read level, which a mount cannot choose.
         Code::Unavailable => replace_hint(error, "run `dfs status` to see what is down"),

@@ -5,7 +5,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `session/` | [`Mount`] and [`MountPoint`]: mounts, serves and unmounts |
+//! | `session/` | [`Mount`] and [`MountPoint`]: mounts, serves and unmounts; takes over from a [`Predecessor`] |
 //! | `filesystem/` | passes each request of the kernel to its handler; interrupts |
 //! | `namespace/` | the handlers for names, directories and attributes |
 //! | `files/` | the handlers for open files: commits, conflict copies, locks |
@@ -32,4 +32,4 @@ mod session;
 
 pub use options::MountOptions;
 pub use rescue::{RescueCopy, RescueDirs, RescueRecord};
-pub use session::{Mount, MountPoint};
+pub use session::{Ending, Mount, MountPoint, Predecessor};

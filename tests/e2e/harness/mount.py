@@ -109,10 +109,19 @@ class Mount:
     def start(self):
         """Starts the process and waits for its `ready` line."""
         assert self.process is None, f"{self.path} is running"
+        self.process = self.spawn()
+        readable, _, _ = select.select([self.process.stdout], [], [], TIMEOUT_SECONDS)
+        line = self.process.stdout.readline().decode() if readable else ""
+        if not line.startswith("ready mount="):
+            self.kill()
+            raise AssertionError(f"{self.path} is not ready: {line!r}\n{self.log()}")
+
+    def spawn(self, *flags):
+        """Starts a process with further flags, and returns it at once."""
         popen = _popen_in_pid_namespace if self.has_pid_namespace else subprocess.Popen
         with self.log_file.open("ab") as log:
-            self.process = popen(
-                self.command,
+            process = popen(
+                [*self.command, *flags],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=log,
@@ -120,12 +129,17 @@ class Mount:
                 cwd="/",
                 **credentials(self.uid),
             )
-        watchdog.watch(self.process.pid)
-        readable, _, _ = select.select([self.process.stdout], [], [], TIMEOUT_SECONDS)
-        line = self.process.stdout.readline().decode() if readable else ""
-        if not line.startswith("ready mount="):
-            self.kill()
-            raise AssertionError(f"{self.path} is not ready: {line!r}\n{self.log()}")
+        watchdog.watch(process.pid)
+        return process
+
+    def take_over(self, *flags):
+        """Replaces the process under the running programs, and waits until the former one has exited."""
+        successor = self.spawn("--takeover", *flags)
+        assert successor.stdout.readline().startswith(b"ready mount="), self.log()[-4000:]
+        try:
+            assert self.wait() == 0, self.log()[-4000:]
+        finally:
+            self.process = successor
 
     def wait(self):
         """Waits for the process to end, and returns its exit status."""

@@ -1,4 +1,4 @@
-"""PostgreSQL keeps its data on a mount while a node dies."""
+"""PostgreSQL keeps its data on a mount while a node dies, or the mount is taken over."""
 
 import contextlib
 import os
@@ -9,7 +9,7 @@ import tempfile
 
 import pytest
 
-from e2e.harness import provide, until
+from e2e.harness import background, provide, until
 
 # It is true after any number of pgbench's transactions.
 IS_BALANCED = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = sum(delta) FROM pgbench_history"
@@ -73,3 +73,37 @@ def test_pgbench_runs_through_the_death_of_the_leader(new_cluster, new_mount):
             assert postgres.transactions() == CLIENTS * TRANSACTIONS and postgres.sql(IS_BALANCED) == "t"
             postgres.run("pg_amcheck", "--install-missing", "--heapallindexed", "--parent-check")
     assert not list(data.rglob("*.conflict-*"))
+
+
+@pytest.mark.slow
+@pytest.mark.root
+def test_pgbench_runs_through_ten_takeovers(new_cluster, new_mount):
+    provide("need_postgres")
+    cluster = new_cluster()
+    mount = new_mount("--allow-other", cluster=cluster)
+    data = mount.path / "data"
+    data.mkdir()
+    shutil.chown(data, "postgres", "postgres")
+    with tempfile.TemporaryDirectory() as sockets:
+        postgres = Postgres(sockets)
+        postgres.run("initdb", "--no-sync", "--data-checksums", "--wal-segsize=4", data)
+        with postgres.serving(data):
+            postgres.run("pgbench", "--initialize", "--quiet")
+            command = ["pgbench", f"--client={CLIENTS}", "--time=600"]
+            with subprocess.Popen(command, **postgres.options) as pgbench:
+                for _ in range(10):
+                    goal = postgres.transactions() + 20
+                    until(lambda goal=goal: postgres.transactions() >= goal, "pgbench runs")
+                    checkpoint = background(postgres.sql, "CHECKPOINT")
+                    mount.take_over()
+                    checkpoint.result()
+                # Its handler of this signal ends the run in order. The status shows if a client has failed.
+                pgbench.send_signal(signal.SIGALRM)
+            assert pgbench.returncode == 0
+            transactions = postgres.transactions()
+            postgres.run("pg_amcheck", "--install-missing", "--heapallindexed", "--parent-check")
+
+        with postgres.serving(new_mount("--allow-other", cluster=cluster).path / "data"):
+            assert postgres.transactions() == transactions and postgres.sql(IS_BALANCED) == "t"
+            postgres.run("pg_amcheck", "--heapallindexed", "--parent-check")
+    assert not list(data.rglob("*.conflict-*")) and "ERROR" not in mount.log()

@@ -279,9 +279,11 @@ def test_a_user_mounts_and_unmounts_through_fusermount3(new_mount, namespaces, b
             kill -KILL $pid; wait $pid || true
             start
             findmnt -no SOURCE,FSTYPE -M mnt
-            cd mnt; kill $pid; wait $pid; cd "$OLDPWD"
+            cd mnt; former=$pid
+            exec 3< <(exec dfs mount --takeover "$REMOTE" "$PWD"); pid=$!; read -r <&3; wait $former
+            cat file >/dev/null; kill $pid; wait $pid; cd "$OLDPWD"
             findmnt -M mnt || echo unmounted
-            dfs mount "$REMOTE" /usr 2>&1 | grep -o "write permission" || true
+            dfs mount --allow-non-empty "$REMOTE" /usr 2>&1 | grep -o "write permission" || true
             dfs mount --allow-suid "$REMOTE" mnt 2>&1 | grep -o "needs root" || true
         '
     """

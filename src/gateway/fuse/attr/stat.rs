@@ -1,13 +1,14 @@
 //! The attributes of a file or directory, and their conversion to and from the kernel's types.
 
 use bytes::Bytes;
-use dfs_client::access::{Acls, PublicObject, UnderPolicy};
+use dfs_client::access::{Acl, Acls, PublicObject, UnderPolicy};
 use dfs_client::types::{
     AccessTime, Attrs, BlobId, Content, Device, FileId, FileInfo, Generation, Gid, Kind,
     SET_ID_BITS, Special, Timestamp, Uid,
 };
 use dfs_client::{AttrChanges, Effect, EntryInfo, OpOutput};
 use fuser::{FileAttr, FileType, INodeNo};
+use serde::{Deserialize, Serialize};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// `st_size` of every directory, as on ext4.
@@ -16,7 +17,7 @@ const DIR_BYTES: u64 = 4_096;
 const BLOCK_BYTES: u32 = 64 << 10;
 
 /// The attributes of a file or directory, with the cluster's user and group ids.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stat {
     /// Below `.snap`, a local id: see `Inodes::local_id`.
     pub id: FileId,
@@ -25,6 +26,7 @@ pub struct Stat {
     pub mode: u16,
     pub uid: Uid,
     pub gid: Gid,
+    #[serde(with = "AclsLayout")]
     pub acls: Acls,
     /// A bucket policy or an S3 ACL may overrule the mode and the ACL.
     pub is_under_policy: bool,
@@ -50,6 +52,13 @@ pub struct Stat {
     pub entries: u32,
     /// The target of a symbolic link.
     pub target: Option<Bytes>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Acls")]
+struct AclsLayout {
+    access: Option<Acl>,
+    default: Option<Acl>,
 }
 
 impl Stat {

@@ -1,5 +1,6 @@
 //! Pure: when the changes of a file that stays open are committed without a call.
 
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// How long changes wait, so that another machine can follow a log.
@@ -16,7 +17,7 @@ const DELAY_MAX: Duration = Duration::from_secs(30);
 const BULK_BYTES: u64 = 4 << 20;
 
 /// What has happened to a file since its last commit.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Activity {
     pub written_bytes: u64,
     pub changed_at: Duration,

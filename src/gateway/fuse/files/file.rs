@@ -9,6 +9,7 @@ use dfs_client::types::{FileId, Timestamp};
 use dfs_client::{AttrChanges, FileHandle, LockToken};
 use fuser::Errno;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::due::Activity;
@@ -77,7 +78,7 @@ pub(super) struct Content {
 }
 
 /// The local user who gets the rescue copy of an open file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Writer {
     pub uid: u32,
     /// Whether the copy may have bytes that this user has not written.
@@ -95,7 +96,7 @@ impl Writer {
 }
 
 /// Where the changes of an open file go.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Home {
     /// To the file.
     File,
@@ -108,7 +109,7 @@ pub(super) enum Home {
 }
 
 /// What is known about an open file without waiting for its content.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct View {
     /// With the uncommitted changes.
     pub stat: Stat,
@@ -145,6 +146,7 @@ pub(super) struct View {
     /// The value of `moves` before the last invalidation of pages that is known to be complete.
     pub invalidated_moves: u64,
     /// Cancelled when the last invalidation of pages in the background is complete.
+    #[serde(skip)]
     pub invalidation: Option<CancellationToken>,
 }
 

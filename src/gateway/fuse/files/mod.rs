@@ -7,6 +7,7 @@
 //! ```
 //! From the top layer down:
 //!
+//! - `handover`: passes all of it to another process
 //! - `attrs`: the attributes of open files, for the handlers in `namespace`
 //! - `open`: open and create; `close`: flush, fsync, release and the unmount
 //! - `second_attempt`: calls that the kernel repeats after ESTALE
@@ -29,6 +30,7 @@ mod commit;
 mod due;
 mod file;
 mod follow;
+mod handover;
 mod io;
 mod locks;
 mod open;
@@ -46,4 +48,5 @@ mod timer;
 mod unknown_caller;
 mod versioning;
 
+pub use handover::SavedFiles;
 pub use table::Files;

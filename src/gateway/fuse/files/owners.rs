@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use dfs_client::{ByteRange, LockToken, RangeLocks, RangeMode};
+use dfs_client::{ByteRange, Client, LockToken, RangeLocks, RangeMode, Result, SavedLocks};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, RwLock};
 
 use super::ranges::{Locked, Owner, Ranges};
@@ -22,19 +23,42 @@ pub(super) struct Owners {
     pub releasing: RwLock<()>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
     ranges: Ranges,
     leases: HashMap<Owner, Lease>,
 }
 
+#[derive(Clone)]
 struct Lease {
     locks: Arc<RangeLocks>,
     /// The descriptor through which the owner has last asked for a lock.
     descriptor: u64,
 }
 
+/// [`Owners`] on their way to another process: each with its last descriptor and its lease, and their ranges.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedOwners(Vec<(Owner, u64, SavedLocks)>, Ranges);
+
 impl Owners {
+    /// Fails like [`RangeLocks::save`].
+    pub(super) async fn save(&self) -> Result<SavedOwners> {
+        let State { ranges, leases } = self.state.lock().clone();
+        let mut saved = Vec::new();
+        for (owner, Lease { locks, descriptor }) in leases {
+            saved.push((owner, descriptor, locks.save().await?));
+        }
+        Ok(SavedOwners(saved, ranges))
+    }
+
+    /// Adds the owners of another process.
+    pub(super) fn restore(&self, client: &Client, SavedOwners(leases, ranges): SavedOwners) {
+        for (owner, descriptor, locks) in leases {
+            self.enter(owner, descriptor, || client.locks().restore(locks));
+        }
+        self.state.lock().ranges.extend(ranges);
+    }
+
     /// Returns the owner's lease. It lasts until [`remove`](Owners::remove), also without ranges.
     pub(super) fn enter(
         &self,

@@ -1,9 +1,10 @@
 //! Pure: the byte ranges that local owners have locked in one file, with the rules of `fcntl`.
 
 use dfs_client::{ByteRange, RangeMode};
+use serde::{Deserialize, Serialize};
 
 /// What holds a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Owner {
     /// A process or an open file description, by the kernel's lock owner.
     Fcntl(u64),
@@ -13,7 +14,7 @@ pub(super) enum Owner {
 }
 
 /// One locked range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Locked {
     pub owner: Owner,
     pub range: ByteRange,
@@ -22,12 +23,17 @@ pub(super) struct Locked {
 }
 
 /// The ranges of one owner are disjoint, and those of one mode do not touch.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Ranges(Vec<Locked>);
 
 impl Ranges {
     pub(super) fn count(&self) -> usize {
         self.0.len()
+    }
+
+    /// Adds the ranges of other owners.
+    pub(super) fn extend(&mut self, other: Ranges) {
+        self.0.extend(other.0);
     }
 
     /// Returns the first lock of another owner that conflicts with `wanted`.

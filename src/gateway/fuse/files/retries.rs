@@ -10,6 +10,7 @@ use std::time::Duration;
 use dfs_client::FileHandle;
 use dfs_client::types::{FileId, Kind, Name};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::attr::Stat;
 use crate::kernel::Pid;
@@ -98,7 +99,58 @@ impl Retry {
 #[derive(Default)]
 pub(super) struct Retries(Mutex<HashMap<Option<Pid>, Retry>>);
 
+/// An expected retry on its way to another process. It lacks the version that was found.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedRetry {
+    thread: Option<Pid>,
+    at: Duration,
+    opened: Option<u64>,
+    found: Option<((FileId, Name), Stat)>,
+    last_lookups: u32,
+    seen: Option<(Stat, Duration)>,
+}
+
 impl Retries {
+    pub(super) fn save(&self) -> Vec<SavedRetry> {
+        let save = |(thread, retry): (&Option<Pid>, &Retry)| {
+            let Retry {
+                at,
+                opened,
+                found,
+                last_lookups,
+                seen,
+                looked_up: _,
+            } = retry;
+            SavedRetry {
+                thread: *thread,
+                at: *at,
+                opened: *opened,
+                found: found.as_ref().map(|it| (it.place.clone(), it.stat.clone())),
+                last_lookups: *last_lookups,
+                seen: seen.clone(),
+            }
+        };
+        self.0.lock().iter().map(save).collect()
+    }
+
+    pub(super) fn restore(&self, saved: Vec<SavedRetry>) {
+        for saved in saved {
+            let found = saved.found.map(|(place, stat)| FirstAttempt {
+                place,
+                stat,
+                newest: None,
+            });
+            let mut retry = Retry::new(saved.at, saved.opened, found);
+            if retry.found.is_some() {
+                // The second attempt is then late, and asks again.
+                retry.at = retry.at.saturating_sub(FOUND_FOR);
+            }
+            retry.last_lookups = saved.last_lookups;
+            retry.seen = saved.seen;
+            self.0.lock().insert(saved.thread, retry);
+        }
+    }
+
     /// Records that the thread's open of `inode` gets ESTALE.
     pub(super) fn expect_open(
         &self,

@@ -42,15 +42,17 @@ pub struct Files {
     pub(super) given_up: CancellationToken,
     /// Locked while lost changes of the queue are saved.
     pub(super) saving_queue: tokio::sync::Mutex<()>,
-    slots: Slots,
-    descriptors: Mutex<HashMap<u64, Arc<Descriptor>>>,
-    last_descriptor: AtomicU64,
+    /// Until then the timer commits nothing.
+    pub(super) timer_paused_until: Mutex<Duration>,
+    pub(super) slots: Slots,
+    pub(super) descriptors: Mutex<HashMap<u64, Arc<Descriptor>>>,
+    pub(super) last_descriptor: AtomicU64,
 }
 
 /// By file id and node id.
 type Slots = Arc<Mutex<BTreeMap<(FileId, u64), Slot>>>;
 
-struct Slot {
+pub(super) struct Slot {
     /// Changed only under the lock of the table.
     id: SharedId,
     uses: usize,
@@ -113,6 +115,7 @@ impl Files {
             writable_dirs: quick_cache::sync::Cache::new(WRITABLE_DIRS_MAX),
             given_up: CancellationToken::new(),
             saving_queue: ().into(),
+            timer_paused_until: Mutex::default(),
             slots: Slots::default(),
             descriptors: Mutex::default(),
             last_descriptor: AtomicU64::new(0),

@@ -40,6 +40,17 @@ pub(super) async fn run(files: Weak<Files>) {
 }
 
 impl Files {
+    /// Makes the timer start no commit.
+    pub fn pause_timer(&self) {
+        *self.timer_paused_until.lock() = Duration::MAX;
+    }
+
+    /// Ends a pause one tick later, when the suspended lock waits hold their truncations back again.
+    pub fn resume_timer(&self) {
+        let mut until = self.timer_paused_until.lock();
+        *until = (*until).min(self.clock() + TICK);
+    }
+
     /// Returns the age of the file's changes, if it is time to commit them.
     fn due_age(&self, file: &OpenFile) -> Option<Duration> {
         let now = self.clock();
@@ -51,7 +62,8 @@ impl Files {
     /// A failure is logged, and the next fsync or close meets it again.
     async fn commit_if_due(&self, file: &OpenFile) {
         let mut content = file.content.lock().await;
-        if self.reclaim(file, &mut content).await.is_err() {
+        let is_paused = self.clock() < *self.timer_paused_until.lock();
+        if is_paused || self.reclaim(file, &mut content).await.is_err() {
             return;
         }
         // A write that was waiting for memory may have postponed the commit.

@@ -4,9 +4,10 @@
 //! requests to clear set-id bits are ignored: every write and chown clears them.
 
 use super::metrics::METRICS_NAME;
+use super::pause::LockRequest;
 use super::replies::{Entries, Reply, ReplyEntries, ReplyOpenDir, ReplySized};
-use super::requests::Abandon::{self, AfterWriteBack, Never, OnExit, OnStop};
-use super::requests::Requests;
+use super::requests::Abandon::{AfterWriteBack, Never, OnExit, OnStop};
+use super::requests::{KernelInit, Requests};
 use crate::kernel::{Lock, SetAttr};
 use bytes::Bytes;
 use dfs_client::RangeMode;
@@ -55,6 +56,9 @@ const COPY_BYTES_MAX: u64 = 1 << 31;
 /// The bits of a mode that are not the file type.
 const PERMISSIONS: u32 = 0o7777;
 
+/// The attribute of the mounted directory that has the address for a takeover. It is not listed.
+pub const TAKEOVER_NAME: &str = "dfs.takeover";
+
 /// What fuser calls for each request.
 pub struct Filesystem(pub Arc<Requests>);
 
@@ -70,12 +74,30 @@ impl Filesystem {
                 fs.namespace.readdir(inode.0, fh.0, offset, plus, add).await
             });
     }
+
+    fn lock(&self, req: &Request, request: LockRequest, wait: bool, reply: ReplyEmpty) {
+        let operation = if request.is_flock { "flock" } else { "setlk" };
+        // An unlock may go on without its caller. A request for a lock handles signals itself.
+        let abandon = request.lock.mode.map_or(OnExit, |_| Never);
+        if wait && request.lock.mode.is_some() {
+            let requests = self.0.clone();
+            let handler =
+                |fs: Arc<_>, c| async move { requests.lock_waits.serve(&fs, &c, request).await };
+            self.0.start(operation, req, abandon, reply, handler);
+        } else {
+            let handler = |fs: Arc<_>, c| async move { request.run(&fs, &c, wait).await };
+            self.0.serve(operation, req, abandon, reply, handler);
+        }
+    }
 }
 
 // One line for each of fuser's arguments would double the length.
 #[rustfmt::skip]
 impl fuser::Filesystem for Filesystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let fuser::Version(major, minor) = config.kernel_abi();
+        let capabilities = config.capabilities().bits();
+        self.0.init.get_or_init(|| KernelInit { major, minor, capabilities });
         let wanted = REQUIRED | (WANTED & config.capabilities());
         let unsupported = |what: &str| io::Error::other(format!("the kernel's FUSE lacks {what}"));
         config.add_capabilities(wanted).map_err(|_| unsupported("locks or atomic truncation"))?;
@@ -242,6 +264,11 @@ impl fuser::Filesystem for Filesystem {
         if inode == INodeNo::ROOT && name == METRICS_NAME {
             return ReplySized(reply, size).send(Ok(self.0.metrics.value(size)));
         }
+        if inode == INodeNo::ROOT && name == TAKEOVER_NAME {
+            let address = self.0.takeover_address.get().map(|it| it.clone().into_bytes());
+            ReplySized(reply, size).send(address.ok_or(Errno::ENODATA));
+            return self.0.readers.park_if_paused();
+        }
         let name = name.to_owned();
         self.0.serve("getxattr", req, OnStop, ReplySized(reply, size), |fs, _| async move {
             fs.namespace.getxattr(inode.0, &name).await
@@ -378,33 +405,22 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn setlk(
-        &self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64,
+        &self, req: &Request, inode: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64,
         kind: i32, pid: u32, wait: bool, reply: ReplyEmpty,
     ) {
-        self.0.serve("setlk", req, lock_abandon(kind), reply, |fs, c| async move {
-            let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind)?, pid };
-            fs.files.setlk(&c, fh.0, lock, wait).await
-        });
+        let Ok(mode) = lock_mode(kind) else { return reply.error(Errno::EINVAL) };
+        let lock = Lock { owner: owner.0, start, end, mode, pid };
+        self.lock(req, LockRequest::new(req, inode.0, fh.0, lock), wait, reply);
     }
 
     fn flock(
-        &self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32,
+        &self, req: &Request, inode: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32,
         wait: bool, reply: ReplyEmpty,
     ) {
-        self.0.serve("flock", req, lock_abandon(kind), reply, |fs, c| async move {
-            let start = 0;
-            let end = i64::MAX as u64;
-            let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind)?, pid };
-            fs.files.flock(&c, fh.0, lock, wait).await
-        });
-    }
-}
-
-/// An unlock may go on without its caller. A request for a lock handles signals itself.
-fn lock_abandon(kind: i32) -> Abandon {
-    match kind {
-        libc::F_UNLCK => OnExit,
-        _ => Never,
+        let Ok(mode) = lock_mode(kind) else { return reply.error(Errno::EINVAL) };
+        let lock = Lock { owner: owner.0, start: 0, end: i64::MAX as u64, mode, pid };
+        let request = LockRequest { is_flock: true, ..LockRequest::new(req, inode.0, fh.0, lock) };
+        self.lock(req, request, wait, reply);
     }
 }
 

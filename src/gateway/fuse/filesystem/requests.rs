@@ -7,16 +7,18 @@
 //! to its end, so a commit keeps its operation id and no state is left in between.
 
 use super::metrics::Metrics;
+use super::pause::{LockWaits, Readers};
 use super::replies::{Handlers, Reply};
 use super::signals::{Demand, demand};
 use crate::kernel::Caller;
 use dfs_client::Env;
 use fuser::{Errno, Request, RequestId};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -48,10 +50,23 @@ pub enum Abandon {
     AfterWriteBack,
 }
 
+/// What the kernel has offered in its INIT.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct KernelInit {
+    pub major: u32,
+    pub minor: u32,
+    pub capabilities: u64,
+}
+
 /// The requests of one session.
 pub struct Requests {
     handlers: Arc<Handlers>,
     pub(super) metrics: Metrics,
+    pub init: OnceLock<KernelInit>,
+    /// The abstract socket at which another process can take the mount over.
+    pub takeover_address: OnceLock<String>,
+    pub readers: Readers,
+    pub lock_waits: LockWaits,
     env: Env,
     runtime: Handle,
     /// Those whose handlers are tasks. The kernel bounds them by one per calling thread and a few of its
@@ -69,6 +84,10 @@ impl Requests {
         Arc::new(Requests {
             handlers,
             metrics,
+            init: OnceLock::new(),
+            takeover_address: OnceLock::new(),
+            readers: Readers::default(),
+            lock_waits: LockWaits::default(),
             env,
             runtime: Handle::current(),
             waiting: Mutex::default(),
@@ -84,6 +103,21 @@ impl Requests {
 
     /// Runs `handler`, and sends its result as `reply`. `operation` is its label in the metrics.
     pub fn serve<R: Reply, F>(
+        self: &Arc<Self>,
+        operation: &'static str,
+        request: &Request,
+        abandon: Abandon,
+        reply: R,
+        handler: impl FnOnce(Arc<Handlers>, Caller) -> F,
+    ) where
+        F: Future<Output = Result<R::Value, Errno>> + Send + 'static,
+    {
+        self.start(operation, request, abandon, reply, handler);
+        self.readers.park_if_paused();
+    }
+
+    /// Like [`Requests::serve`], but always returns to fuser, which then passes on an early interrupt.
+    pub(super) fn start<R: Reply, F>(
         self: &Arc<Self>,
         operation: &'static str,
         request: &Request,
@@ -182,6 +216,19 @@ impl Requests {
                 caller.interrupt();
             }
         }
+    }
+
+    /// Returns whether all requests without a reply are suspended lock waits.
+    pub fn are_suspended(&self) -> bool {
+        let waiting = self.waiting.lock();
+        waiting.len() == self.lock_waits.suspended().len()
+    }
+
+    /// Ends the pause of a takeover.
+    pub fn resume(&self) {
+        self.lock_waits.set_paused(false);
+        self.readers.resume();
+        self.handlers.files.resume_timer();
     }
 
     /// Completes once no handler runs.

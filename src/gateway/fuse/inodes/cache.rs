@@ -94,6 +94,19 @@ impl Cache {
         Some(Known { stat, ttl })
     }
 
+    /// Like [`attrs`](Self::attrs), with the time at which they were true.
+    pub fn dated_attrs(&self, id: FileId) -> Option<(Stat, Duration)> {
+        self.attrs.get(&id).cloned()
+    }
+
+    /// Returns the files whose names or attributes the kernel may still use, some perhaps twice.
+    pub fn in_use(&self, now: Duration) -> impl Iterator<Item = FileId> {
+        let named =
+            (self.names.iter()).filter_map(move |(_, (id, until))| id.filter(|_| now < *until));
+        let young = (self.attrs.iter()).filter(move |(_, (_, at))| !self.ttl(*at, now).is_zero());
+        named.chain(young.map(|(id, _)| *id))
+    }
+
     /// Returns what the kernel was last told about a name and until when, if that is still known.
     pub fn name(&self, dir: FileId, name: &Name) -> Option<(Option<FileId>, Duration)> {
         self.names.get(&self.key(dir, name)).copied()

@@ -4,6 +4,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `handover` | passes the table to another process |
 //! | `fetch` | reads from the cluster, unless a cache has the answer |
 //! | `access` | the user for whom the mount acts, and that user's rights |
 //! | `paths` | runs a request at a file's path, and finds the file again if it has moved |
@@ -18,6 +19,7 @@
 mod access;
 mod cache;
 mod fetch;
+mod handover;
 mod links;
 mod listings;
 mod paths;
@@ -28,6 +30,7 @@ mod state;
 mod table;
 
 pub use cache::{Known, LookedUp, MAX_AGE};
+pub use handover::SavedInodes;
 pub use listings::Page;
 pub use recent::Recent;
 pub use snapshots::is_in_snapshots;

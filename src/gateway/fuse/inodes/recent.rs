@@ -1,11 +1,13 @@
 //! Pure: a bounded map that keeps its latest insertions.
 
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::hash::Hash;
 
 /// Keeps at least the last `capacity` keys that were inserted, and at most twice as many. Unlike a
 /// cache that admits by frequency, it never drops a new key to keep an old one.
-pub struct Recent<K, V> {
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Recent<K: Eq + Hash, V> {
     young: HashMap<K, V>,
     old: HashMap<K, V>,
     capacity: usize,
@@ -26,6 +28,11 @@ impl<K: Eq + Hash, V> Recent<K, V> {
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.young.get_mut(key).or_else(|| self.old.get_mut(key))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        let old = self.old.iter();
+        (old.filter(|(key, _)| !self.young.contains_key(key))).chain(&self.young)
     }
 
     /// Returns true if it has dropped the keys from before the previous call that returned true.

@@ -35,6 +35,11 @@ impl ShownPermissions {
         }
     }
 
+    /// Records that another process has given the kernel permissions until now.
+    pub fn forget_all(&mut self, now: Duration) {
+        self.forgotten_until = now + MAX_AGE + CHECK_AGE_MAX;
+    }
+
     /// Records that the kernel gets these attributes now, or drops those that it has. Returns until
     /// when an open may still arrive that it has checked against other permissions.
     pub fn show(&mut self, stat: &Stat, now: Duration) -> Duration {

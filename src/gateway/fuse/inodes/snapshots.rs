@@ -10,6 +10,7 @@
 
 use super::recent::Recent;
 use dfs_client::types::{FileId, SnapshotId};
+use serde::{Deserialize, Serialize};
 
 /// The first local id. The cluster counts file ids up from 1, and never gets this far.
 const FIRST_LOCAL_ID: u64 = 1 << 62;
@@ -26,6 +27,7 @@ pub fn is_in_snapshots(id: FileId) -> bool {
 }
 
 /// Assigns local ids. Two entries never get the same one, which a hash could not guarantee.
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct LocalIds {
     /// The first local id of each range.
     ranges: Recent<(Option<SnapshotId>, u64), u64>,

@@ -41,7 +41,7 @@ pub struct Inodes {
     /// while the cluster is asked where a file has gone.
     pub(super) renames: RwLock<()>,
     pub(super) prefetches: Arc<Semaphore>,
-    shown: Mutex<ShownPermissions>,
+    pub(super) shown: Mutex<ShownPermissions>,
 }
 
 pub(super) struct State {
@@ -49,7 +49,7 @@ pub(super) struct State {
     pub cache: Cache,
     /// The names under which files with hard links were seen. The table has the latest of them.
     pub links: Recent<FileId, Vec<Name>>,
-    local_ids: LocalIds,
+    pub local_ids: LocalIds,
     /// The last attributes of the mounted directory, for when the cluster does not answer.
     pub root_stat: Stat,
     /// When the identity's rights were last requested.

@@ -8,6 +8,7 @@ use super::snapshots::is_in_snapshots;
 use crate::attr::Stat;
 use dfs_client::types::{DfsPath, FileId, Name};
 use dfs_client::{Reason, Result};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ pub(super) type Place = (FileId, Name);
 /// Invariants:
 /// 1. Following the parents of an inode ends at the root or at an inode without a name.
 /// 2. An inode exists exactly while it has references. The root has no inode.
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Table {
     root: FileId,
     root_path: DfsPath,
@@ -40,6 +42,7 @@ pub(super) struct Table {
     displaced: HashMap<FileId, (DfsPath, Duration)>,
 }
 
+#[derive(Clone, Serialize, Deserialize)]
 struct Inode {
     parent: FileId,
     name: Name,
@@ -47,6 +50,7 @@ struct Inode {
     references: u64,
 }
 
+#[derive(Clone, Serialize, Deserialize)]
 struct Alias {
     file: FileId,
     lookups: u64,

@@ -12,6 +12,9 @@ tokio::task_local! {
     static CURRENT: Caller;
 }
 
+/// Set if the kernel names callers in another pid namespace than that of this process.
+static HAS_FOREIGN_PIDS: AtomicBool = AtomicBool::new(false);
+
 /// The id of a thread in the mount's pid namespace.
 pub type Pid = NonZeroU32;
 
@@ -60,8 +63,25 @@ impl Caller {
             let own = PathBuf::from(std::process::id().to_string());
             std::fs::read_link("/proc/self").is_ok_and(|shown| shown == own)
         });
-        let pid = pid.filter(|_| *IS_OWN_PROC)?;
+        let pid = pid.filter(|_| *IS_OWN_PROC && !HAS_FOREIGN_PIDS.load(Ordering::Relaxed))?;
         Some(format!("/proc/{pid}").into())
+    }
+
+    /// Records that the mount was made in another pid namespace, so no caller is found in `/proc`.
+    pub fn ignore_proc() {
+        HAS_FOREIGN_PIDS.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the same caller, which can also be interrupted by itself.
+    pub fn for_attempt(&self) -> Caller {
+        Caller {
+            interrupt: self.interrupt.child_token(),
+            ..self.clone()
+        }
+    }
+
+    pub fn is_interrupted(&self) -> bool {
+        self.interrupt.is_cancelled()
     }
 
     /// Runs the handler of this caller's request.

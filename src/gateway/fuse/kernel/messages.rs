@@ -2,6 +2,7 @@
 
 use dfs_client::RangeMode;
 use fuser::{FileAttr, FopenFlags, TimeOrNow};
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The attributes of an inode.
@@ -60,7 +61,7 @@ pub struct Statfs {
 }
 
 /// A lock on a range of bytes, or a request for one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lock {
     /// The kernel's name for the process (`fcntl`) or the open file (`flock`).
     pub owner: u64,

@@ -21,6 +21,12 @@ const NO_PAGES: i64 = -1;
 #[derive(Clone, Default)]
 pub struct Notifier(Arc<OnceLock<Attached>>);
 
+/// The notifier of a notification that is queued or in flight.
+struct Queued {
+    notifier: Notifier,
+    _count: Arc<()>,
+}
+
 struct Attached {
     /// Each notification holds the lock for reading.
     kernel: RwLock<Option<fuser::Notifier>>,
@@ -28,6 +34,8 @@ struct Attached {
     /// the requests in its directory, and those may wait for pages to be dropped.
     for_pages: Env,
     for_names: Env,
+    /// Each [`Queued`] has a reference.
+    queued: Arc<()>,
 }
 
 impl Notifier {
@@ -37,6 +45,7 @@ impl Notifier {
             kernel: RwLock::new(Some(kernel)),
             for_pages: real_env(Handle::current()),
             for_names: real_env(Handle::current()),
+            queued: Arc::default(),
         });
     }
 
@@ -46,6 +55,11 @@ impl Notifier {
         if let Some(attached) = self.0.get() {
             *attached.kernel.write() = None;
         }
+    }
+
+    /// Returns whether a notification is queued or in flight.
+    pub fn is_busy(&self) -> bool {
+        (self.0.get()).is_some_and(|attached| Arc::strong_count(&attached.queued) > 1)
     }
 
     /// Drops the attributes of an inode, including its size. Never waits.
@@ -73,7 +87,7 @@ impl Notifier {
         let Some(attached) = self.0.get() else {
             return Ok(());
         };
-        let notifier = self.clone();
+        let notifier = self.queued(attached);
         let send = move || {
             if !tail.is_empty() {
                 // Dirty pages must be written back at the old size, and the stored byte must not stay.
@@ -91,7 +105,7 @@ impl Notifier {
         let done = CancellationToken::new();
         let guard = done.clone().drop_guard();
         if let Some(attached) = self.0.get() {
-            let notifier = self.clone();
+            let notifier = self.queued(attached);
             let send = move || {
                 // The failure is logged.
                 let _ = notifier.send_pages(inode);
@@ -106,7 +120,7 @@ impl Notifier {
     /// nothing, and the name expires within a second.
     pub fn expire_entry(&self, parent: u64, name: &Name) {
         if let Some(attached) = self.0.get() {
-            let notifier = self.clone();
+            let notifier = self.queued(attached);
             let name = names::to_local(name.as_str()).into_owned();
             let expire =
                 move |kernel: &fuser::Notifier| kernel.expire_entry(INodeNo(parent), &name);
@@ -119,7 +133,7 @@ impl Notifier {
     /// caller must hold no lock that a request in that directory needs.
     pub async fn drop_entry(&self, parent: u64, name: &Name) {
         if let Some(attached) = self.0.get() {
-            let notifier = self.clone();
+            let notifier = self.queued(attached);
             let name = names::to_local(name.as_str()).into_owned();
             let expire = move |kernel: &fuser::Notifier| {
                 let expired = kernel.expire_entry(INodeNo(parent), &name);
@@ -127,6 +141,13 @@ impl Notifier {
             };
             let send = move || _ = notifier.send(parent, expire);
             attached.for_names.run_blocking(send).await;
+        }
+    }
+
+    fn queued(&self, attached: &Attached) -> Queued {
+        Queued {
+            notifier: self.clone(),
+            _count: attached.queued.clone(),
         }
     }
 
@@ -151,5 +172,13 @@ impl Notifier {
             }
             _ => Ok(()),
         }
+    }
+}
+
+impl std::ops::Deref for Queued {
+    type Target = Notifier;
+
+    fn deref(&self) -> &Notifier {
+        &self.notifier
     }
 }

@@ -9,10 +9,12 @@
 //! | `setattr`, `xattrs`, `statfs` | those of the same names |
 //! | `acls` | getxattr, setxattr and removexattr of POSIX ACLs |
 //! | `readdir` | opendir, readdir, releasedir; `offsets` maps its offsets to names |
+//! | `handover` | none; it passes the open directories to another process |
 //! | `state` | the [`Namespace`] type, which the others extend |
 
 mod acls;
 mod create;
+mod handover;
 mod link;
 mod lookup;
 mod offsets;
@@ -23,4 +25,5 @@ mod state;
 mod statfs;
 mod xattrs;
 
+pub use handover::SavedNamespace;
 pub use state::Namespace;

@@ -2,6 +2,7 @@
 //! the kernel after a number, so the reader counts its entries and remembers their names.
 
 use dfs_client::types::Name;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The offset after `.` and `..`.
@@ -14,7 +15,7 @@ const RECENT_NAMES: u64 = 16_384;
 const STRIDE: u64 = 1_024;
 
 /// The name after which the listing continues at each offset.
-#[derive(Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Offsets(BTreeMap<u64, Name>);
 
 impl Offsets {

@@ -7,6 +7,7 @@ use crate::kernel::Statfs;
 use dfs_client::types::{BlobId, FileId, Timestamp, Xattrs};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -35,7 +36,7 @@ pub struct Namespace {
 }
 
 /// A copy that was made instead of a hard link.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct LinkCopy {
     pub source: FileId,
     /// The inode number that the source showed, and until when the copy shows it.

@@ -4,6 +4,7 @@
 
 use super::mount_point::MountPoint;
 use super::mount_table::Mounted;
+use super::takeover::{Listener, Predecessor, pid_namespace};
 use crate::files::Files;
 use crate::filesystem::{Filesystem, Handlers, Metrics, Requests};
 use crate::inodes::Inodes;
@@ -15,6 +16,7 @@ use dfs_client::{Client, Code, DelegationOptions, Env, Error, Result};
 use fuser::{Config, MountOption, Session, SessionACL};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -35,19 +37,44 @@ pub struct Mount {
     env: Env,
     options: Arc<MountOptions>,
     notifier: Notifier,
+    inodes: Arc<Inodes>,
     requests: Arc<Requests>,
     disk_cache: Option<DiskCache>,
+    predecessor: Option<Predecessor>,
 }
+
+/// Why a process has stopped serving its mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// The mount is gone.
+    Unmounted,
+    /// Another process serves it now. This one must exit without shutting its runtime down: fuser would
+    /// reply EIO to the lock waits that it has passed on.
+    TakenOver,
+}
+
+/// The result of the session, once it has ended.
+type Running = oneshot::Receiver<io::Result<()>>;
 
 impl Mount {
     /// Checks that the cluster can serve `options.root`. The client should wait for a lost quorum.
+    /// With a `predecessor`, this will take its mount over, and needs its [`env`](Predecessor::env).
     ///
     /// # Errors
     /// The root is missing, no directory or not accessible.
-    pub async fn new(mut client: Client, env: Env, options: MountOptions) -> Result<Mount> {
+    pub async fn new(
+        mut client: Client,
+        env: Env,
+        options: MountOptions,
+        predecessor: Option<Predecessor>,
+    ) -> Result<Mount> {
         let options = Arc::new(options);
         let notifier = Notifier::default();
-        let disk_cache = open_disk_cache(&client, &options).await;
+        let disk_cache = closed_disk_cache(&client, &options);
+        // A predecessor still has the file.
+        if let (Some(cache), None) = (&disk_cache, &predecessor) {
+            cache.reopen().await;
+        }
         let cache = ChunkCache::with_disk(options.cache_bytes, disk_cache.clone());
         if !options.strict {
             client = client.with_delegations(DelegationOptions {
@@ -60,7 +87,7 @@ impl Mount {
         let inodes = Inodes::new(client, env.clone(), options.clone(), notifier.clone()).await?;
         let files = Files::new(inodes.clone(), cache.clone());
         let metrics = Metrics::new(inodes.clone(), files.clone(), cache, disk_cache.clone());
-        let namespace = Namespace::new(inodes, files.clone());
+        let namespace = Namespace::new(inodes.clone(), files.clone());
         let requests = Requests::new(
             Arc::new(Handlers { namespace, files }),
             metrics,
@@ -70,41 +97,102 @@ impl Mount {
             env,
             options,
             notifier,
+            inodes,
             requests,
             disk_cache,
+            predecessor,
         })
     }
 
     /// Mounts, calls `ready`, and serves until `stop` completes or another process unmounts. Then frees
     /// the mount point at once, even if it is in use, and commits the files that are still open, unless
-    /// `give_up` completes first. The process should exit afterwards.
+    /// `give_up` completes first. Returns early if another process takes the mount over. The process must
+    /// exit afterwards.
     ///
     /// # Errors
-    /// Mounting failed, or the content of an open file could not be committed.
+    /// Mounting or taking over failed, or the content of an open file could not be committed.
     pub async fn run(
-        self,
+        mut self,
         point: MountPoint,
         ready: impl FnOnce(),
         stop: impl Future<Output = ()>,
         give_up: impl Future<Output = ()>,
-    ) -> Result<()> {
-        let (session, mounted) = self.attach(&point).await?;
+    ) -> Result<Ending> {
+        let mut stop = pin!(stop);
+        let mut predecessor = self.predecessor.take();
+        let listener = Listener::bind(
+            self.inodes.clone(),
+            self.requests.clone(),
+            config(&self.options),
+            point.clone(),
+            (predecessor.as_ref()).map_or_else(pid_namespace, Predecessor::callers_namespace),
+        );
+        let (mut running, device, mounted) = match &mut predecessor {
+            Some(predecessor) => self.take_over(predecessor, &point, &mut stop).await?,
+            None => self.mount(&point).await?,
+        };
+        ready();
+        if let Some(predecessor) = predecessor {
+            predecessor.dismiss(self.disk_cache.clone());
+        }
+        let served = loop {
+            let successor = tokio::select! {
+                biased;
+                () = &mut stop => break Ok(()),
+                ended = &mut running => break ended.unwrap_or_else(|e| Err(io::Error::other(e))),
+                successor = Box::pin(listener.accept()) => successor,
+            };
+            if Box::pin(successor.hand_over(device.as_fd(), self.disk_cache.as_ref())).await {
+                return Ok(Ending::TakenOver);
+            }
+        };
+        drop(listener);
+        let served = served.map_err(|e| Error::io("serve the mount", point.path(), &e));
+        let detach = move || detach_own(&point, &mounted, &device);
+        let detached = self.env.run_blocking(detach).await;
+        self.close(give_up).await.and(served).and(detached)?;
+        Ok(Ending::Unmounted)
+    }
+
+    async fn mount(&self, point: &MountPoint) -> Result<(Running, OwnedFd, Mounted)> {
+        let (session, mounted) = self.attach(point).await?;
         let device = session.as_fd().try_clone_to_owned();
         let device = device.map_err(|e| Error::io("mount", point.path(), &e))?;
+        Ok((self.serve(session)?, device, mounted))
+    }
+
+    async fn take_over(
+        &self,
+        predecessor: &mut Predecessor,
+        point: &MountPoint,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(Running, OwnedFd, Mounted)> {
+        let gone = || Error::failed("it was unmounted").at(point.path().display());
+        let mounted = point.mounted()?.ok_or_else(gone)?;
+        let config = config(&self.options);
+        let serve = |session| self.serve(session);
+        let taken = tokio::select! {
+            biased;
+            () = stop => Err(Error::new(Code::Interrupted, "interrupted")),
+            taken = Box::pin(predecessor.take(&self.inodes, &self.requests, &config, serve)) => taken,
+        };
+        match taken {
+            Ok((running, device)) => Ok((running, device, mounted)),
+            Err(error) => {
+                // Dropping the open files would release the locks that the predecessor still holds.
+                std::mem::forget(self.requests.clone());
+                Err(error.at(point.path().display()))
+            }
+        }
+    }
+
+    fn serve(&self, session: Session<Filesystem>) -> Result<Running> {
         self.notifier.attach(session.notifier());
         let (end, ended) = oneshot::channel();
         let thread = std::thread::Builder::new().name("dfs-mount".into());
         let started = thread.spawn(move || drop(end.send(session.run())));
         started.map_err(|e| Error::failed(format!("cannot start threads ({e})")))?;
-        ready();
-        let served = tokio::select! {
-            () = stop => Ok(()),
-            ended = ended => ended.unwrap_or_else(|e| Err(io::Error::other(e))),
-        };
-        let served = served.map_err(|e| Error::io("serve the mount", point.path(), &e));
-        let detach = move || detach_own(&point, &mounted, &device);
-        let detached = self.env.run_blocking(detach).await;
-        self.close(give_up).await.and(served).and(detached)
+        Ok(ended)
     }
 
     async fn attach(&self, point: &MountPoint) -> Result<(Session<Filesystem>, Mounted)> {
@@ -154,11 +242,16 @@ impl Mount {
 }
 
 /// The cache gets its own threads, so that a disk that hangs stops nothing else.
-async fn open_disk_cache(client: &Client, options: &MountOptions) -> Option<DiskCache> {
+fn closed_disk_cache(client: &Client, options: &MountOptions) -> Option<DiskCache> {
     let dir = options.cache_dir.clone()?;
     let env = real_env(Handle::current());
     let cluster = client.who_am_i().cluster;
-    Some(DiskCache::open(env, dir, cluster, options.cache_dir_bytes).await)
+    Some(DiskCache::closed(
+        env,
+        dir,
+        cluster,
+        options.cache_dir_bytes,
+    ))
 }
 
 /// Detaches the mount, unless another process has done so. The directory may have another mount by now,

@@ -34,7 +34,7 @@ impl MountPoint {
     pub async fn prepare(env: &Env, path: &Path, options: &MountOptions) -> Result<MountPoint> {
         let given = path.to_owned();
         let options = options.clone();
-        let checks = env.run_blocking(move || {
+        within_timeout(env, path, move || {
             check_device()?;
             let point = MountPoint(canonical(&given)?);
             point.make_free()?;
@@ -43,14 +43,31 @@ impl MountPoint {
                 point.check_empty()?;
             }
             Ok(point)
-        });
-        let checked = tokio::time::timeout(CHECK_TIMEOUT, checks).await;
-        checked.unwrap_or_else(|_| {
-            let error = Error::failed("a file system that is mounted there does not respond");
-            let hint = "end it with `umount -f`, or write 1 to /sys/fs/fuse/connections/MINOR/abort \
-                        (`findmnt -o TARGET,MAJ:MIN` shows the number)";
-            Err(error.at(path.display()).hint(hint))
         })
+        .await
+    }
+
+    /// Returns `path` if it has a dfs mount whose process is running. Fails like [`prepare`](Self::prepare).
+    pub(super) async fn served(
+        env: &Env,
+        path: &Path,
+        options: &MountOptions,
+    ) -> Result<Option<MountPoint>> {
+        let given = path.to_owned();
+        let options = options.clone();
+        within_timeout(env, path, move || {
+            let point = MountPoint(canonical(&given)?);
+            if point
+                .mounted()?
+                .is_none_or(|it| it.kind != FILE_SYSTEM_TYPE)
+                || point.is_dead()
+            {
+                return Ok(None);
+            }
+            point.check_directory(&options)?;
+            Ok(Some(point))
+        })
+        .await
     }
 
     /// Returns the absolute path, without symbolic links.
@@ -152,6 +169,21 @@ impl MountPoint {
             .hint("choose a --conflicts-dir outside the mount point")),
         }
     }
+}
+
+/// Runs checks of `path` that may block.
+async fn within_timeout<T: Send + 'static>(
+    env: &Env,
+    path: &Path,
+    checks: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let checked = tokio::time::timeout(CHECK_TIMEOUT, env.run_blocking(checks)).await;
+    checked.unwrap_or_else(|_| {
+        let error = Error::failed("a file system that is mounted there does not respond");
+        let hint = "end it with `umount -f`, or write 1 to /sys/fs/fuse/connections/MINOR/abort \
+                    (`findmnt -o TARGET,MAJ:MIN` shows the number)";
+        Err(error.at(path.display()).hint(hint))
+    })
 }
 
 fn check_device() -> Result<()> {

@@ -64,6 +64,12 @@ impl Files {
         }
     }
 
+    /// Returns once [`save_when_lost`] has saved all changes that were lost so far. May be dropped.
+    pub async fn await_saved_losses(&self) {
+        self.inodes.client.delegations().losses_taken().await;
+        drop(self.saving_queue.lock().await);
+    }
+
     async fn save_lost(&self) {
         let _saving = self.saving_queue.lock().await;
         let all = self.inodes.client.delegations().take_lost();
