@@ -20,6 +20,9 @@ pub struct Superseded {
     pub path_hash: [u8; 8],
     /// A Deny on reading covered that path, for some user.
     pub was_denied: bool,
+    /// The ancestors from this depth on have replaced those that were removed above it. At its path they do
+    /// not keep a reader out, because `closed_dirs` has the removed ones. `None`: none was replaced.
+    pub replaced_depth: Option<u16>,
 }
 
 impl Extension for Superseded {
@@ -32,6 +35,7 @@ impl Superseded {
         closed_dirs: None,
         path_hash: [0; 8],
         was_denied: true,
+        replaced_depth: None,
     };
 
     /// Describes a path as it is now. Adds the work of matching policies to `steps`.
@@ -46,10 +50,30 @@ impl Superseded {
             lifted & PolicyAction::GetObjectVersion.bit() != 0
         });
         Superseded {
-            closed_dirs: closed_dirs(ancestors),
+            closed_dirs: closed_dirs(ancestors.restricted.iter().map(|(_, dir)| dir)),
             path_hash: hash_of(path),
             was_denied,
+            replaced_depth: None,
         }
+    }
+
+    /// Returns the record for a version at `path` whose ancestors from `depth` on are being replaced.
+    pub fn without_dirs_from(&self, depth: usize, path: &str, ancestors: &Ancestors) -> Superseded {
+        let end = self.replaced_at(path).unwrap_or(usize::MAX);
+        let removed = ancestors.restricted.iter();
+        let removed = removed.filter(|(at, _)| (depth..end).contains(at));
+        let with_removed = |dirs: &Vec<_>| closed_dirs(dirs.iter().chain(removed.map(|it| &it.1)));
+        Superseded {
+            closed_dirs: self.closed_dirs.as_ref().and_then(with_removed),
+            replaced_depth: (!self.has_moved(path)).then_some(depth.min(end) as u16),
+            ..*self
+        }
+    }
+
+    /// Returns [`replaced_depth`](Self::replaced_depth) if it applies at this path.
+    pub(crate) fn replaced_at(&self, path: &str) -> Option<usize> {
+        let depth = self.replaced_depth.filter(|_| !self.has_moved(path));
+        depth.map(usize::from)
     }
 
     /// Returns whether it keeps out some user whom the rules of the file's present path could admit.
@@ -100,10 +124,20 @@ pub fn mode_within(version: &Attrs, guard: &Attrs) -> u16 {
     if loses_acl { mode & 0o700 } else { mode }
 }
 
-fn closed_dirs(ancestors: &Ancestors) -> Option<Vec<Permissions>> {
+impl Permissions {
+    /// Returns whether everyone who may search `other` is certain to be able to search this directory.
+    pub fn admits_all_searchers_of(&self, other: &Permissions) -> bool {
+        let has_same_classes =
+            (self.uid, self.gid, &self.acl) == (other.uid, other.gid, &other.acl);
+        let is_narrower = other.mode & !self.mode & 0o11 == 0 && other.acl.is_none();
+        self.rights_of_all() & SEARCH != 0 || has_same_classes && is_narrower
+    }
+}
+
+fn closed_dirs<'a>(ancestors: impl Iterator<Item = &'a Permissions>) -> Option<Vec<Permissions>> {
     let mut dirs = Vec::new();
     let mut items = 0;
-    for (_, dir) in &ancestors.restricted {
+    for dir in ancestors {
         if dir.rights_of_all() & SEARCH == 0 && !dirs.contains(dir) {
             items += items_of(dir);
             if items > RECORDED_ITEMS_MAX {

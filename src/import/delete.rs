@@ -122,7 +122,9 @@ impl Run<'_> {
                 let delete = objects.delete_dir_marker(self.target, &path);
                 self.change(TreeChange::Delete, &key, delete).await
             }
-            ScanEntry::CommonPrefix | ScanEntry::Version { .. } => Ok(()),
+            ScanEntry::CommonPrefix | ScanEntry::Subdir { .. } | ScanEntry::Version { .. } => {
+                Ok(())
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::timestamp::time;
 use dfs_client::AccountNames;
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, DirVersion, FileInfo, Kind, Name, WallTime};
-use dfs_proto::DeletedInfo;
+use dfs_proto::{DeletedInfo, Effect};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -114,8 +114,8 @@ struct DeletedJson<'a> {
     name: &'a str,
     #[schema(value_type = String)]
     kind: Kind,
-    /// Milliseconds until the entry can no longer be restored. Null for the kind `delete_marker`, which
-    /// does not expire.
+    /// Milliseconds until the entry can no longer be restored. Null for the kind `delete_marker` and for a
+    /// directory with such markers below it, which do not expire.
     left_ms: Option<u64>,
 }
 
@@ -124,7 +124,7 @@ impl<'a> TrashJson<'a> {
         let entries = deleted.iter().map(|entry| DeletedJson {
             name: entry.name.as_str(),
             kind: entry.kind,
-            left_ms: (entry.kind != Kind::DeleteMarker).then_some(entry.left_ms),
+            left_ms: (entry.left_ms != Effect::KEPT_FOREVER).then_some(entry.left_ms),
         });
         TrashJson {
             path,

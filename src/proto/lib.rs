@@ -102,10 +102,11 @@ pub use change::multipart::{
 };
 pub use change::object::{ObjectOp, ObjectStep, PutObject};
 pub use change::op::{
-    AttrChanges, Body, Completion, Edit, EntryRef, ModeChange, MultipartOp, MultipartStep,
-    Mutation, Op, PosixOptions, Removal, SourceAttrs, Target, UploadRef, Write, XattrChange,
+    AdminStep, AttrChanges, Body, Completion, Edit, EntryRef, ModeChange, MultipartOp,
+    MultipartStep, Mutation, Op, PosixOptions, Removal, SourceAttrs, Target, UploadRef, Write,
+    XattrChange,
 };
-pub use change::policy::{AdminStep, AllowLowerTolerance, LifecycleRecord};
+pub use change::policy::{AllowLowerTolerance, LifecycleRecord};
 pub use change::reply::{
     Effect, OpOutput, OpResult, Origin, PosixAttrs, Rejection, is_deferred, is_rejected,
     redirect_deferred, was_redirected,

@@ -171,6 +171,7 @@ impl Creator<'_> {
                 .await?,
             previous: self.previous_root(session, &manifest).await?,
             is_in_versioned: (self.client.versioning().state(&self.source.root).await?).is_some(),
+            hidden_at: None,
         };
         if self.source.is_entire() {
             self.progress.expect(0, self.source.info.attrs.bytes);

@@ -10,11 +10,11 @@ use crate::create::history::RemovedName;
 use crate::create::pages::{DirPages, Listed};
 use crate::create::previous::PreviousListing;
 use crate::create::run::{BackupEvent, BackupRun};
-use crate::format::{BackupEntry, ListingEncoder};
+use crate::format::{BackupEntry, ListingEncoder, Rank};
 use crate::repository::BlobKind;
 use bytes::Bytes;
 use dfs_client::SettingKind;
-use dfs_client::{DirInfo, EntryInfo};
+use dfs_client::{DirInfo, DirSettings, EntryInfo};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, Name, ReadLevel, Xattrs};
 use futures::future::{BoxFuture, RemoteHandle, try_join_all};
@@ -39,6 +39,8 @@ pub(super) struct ChangedDir {
     pub(super) previous: Option<BackupEntry>,
     /// It is known to be in a versioned tree, without a look at its own settings.
     pub(super) is_in_versioned: bool,
+    /// The live path of a directory that the snapshot lacks, and that is stored only for its history.
+    pub(super) hidden_at: Option<DfsPath>,
 }
 
 /// A directory whose pages are being compared.
@@ -92,9 +94,12 @@ pub(super) fn store_dir(
             live_path: None,
             previous: PreviousListing::new(&run.reader, dir.previous.as_ref()),
         };
-        if dir.is_in_versioned || info.own_policy().versioning.is_some() {
+        if let Some(live_path) = &dir.hidden_at {
+            pages.use_hidden(live_path);
+            open.live_path = Some(live_path.clone());
+        } else if dir.is_in_versioned || info.own_policy().versioning.is_some() {
             listing.dir.validator = None;
-            pages.add_removed(&info).await?;
+            pages.add_removed(&info, dir.is_in_versioned).await?;
             open.live_path = Some(match &pages.live {
                 Some(live) => live.dir.clone(),
                 None => run.path_then(path)?,
@@ -125,6 +130,19 @@ async fn read_attrs(run: &BackupRun, dir: &ChangedDir) -> Result<(BackupEntry, D
     let EntryInfo::Dir(info) = info else {
         return Err(Reason::NotDir { kind: info.kind() }.at(&dir.path));
     };
+    if dir.hidden_at.is_some() {
+        let entry = BackupEntry {
+            hidden: true,
+            validator: None,
+            ..dir_entry(
+                dir.name.clone(),
+                &info,
+                &Xattrs::default(),
+                &DirSettings::default(),
+            )
+        };
+        return Ok((entry, info));
+    }
     let xattrs = match info.attrs.xattrs {
         Some(_) => fs.xattrs(&dir.path, level).await?,
         None => Xattrs::default(),
@@ -142,6 +160,18 @@ async fn read_attrs(run: &BackupRun, dir: &ChangedDir) -> Result<(BackupEntry, D
         let _ = run.events.send(event).await;
     }
     Ok((dir_entry(dir.name.clone(), &info, &xattrs, &settings), info))
+}
+
+/// Returns the position of what is listed, its attributes unless it is a removed file, and its validator.
+fn parts_of(listed: Listed, is_versioned: bool) -> (Name, Rank, Option<EntryInfo>, Option<String>) {
+    match listed {
+        Listed::Entry(name, info) => {
+            let validator = validator_of(&info, is_versioned);
+            (name, Rank::Live, Some(info), validator)
+        }
+        Listed::Removed(it) => (it.name, Rank::Marker, None, it.validator),
+        Listed::HiddenDir(name, dir) => (name, Rank::HiddenDir, Some(EntryInfo::Dir(*dir)), None),
+    }
 }
 
 impl StoredEntries {
@@ -162,14 +192,8 @@ impl PendingPage {
         let mut unchanged_bytes: u64 = 0;
         let is_versioned = dir.live_path.is_some();
         for listed in page {
-            let (name, info, validator) = match listed {
-                Listed::Entry(name, info) => {
-                    let validator = validator_of(&info, is_versioned);
-                    (name, Some(info), validator)
-                }
-                Listed::Removed(it) => (it.name, None, it.validator),
-            };
-            let mut previous = dir.previous.take((&name, info.is_some())).await?;
+            let (name, rank, info, validator) = parts_of(listed, is_versioned);
+            let mut previous = dir.previous.take((&name, rank)).await?;
             if let Some(entry) = previous.take_if(|entry| is_unchanged(entry, &validator)) {
                 unchanged_bytes = unchanged_bytes.saturating_add(entry.size);
                 pending.stored.entries.push(entry);
@@ -206,13 +230,14 @@ impl PendingPage {
                     };
                     pending.add_file(run, file).await;
                 }
-                (Some(info), _) => {
+                (Some(info), live_path) => {
                     let dir = ChangedDir {
                         path,
                         name,
                         info,
                         previous,
                         is_in_versioned: is_versioned,
+                        hidden_at: live_path.filter(|_| rank == Rank::HiddenDir),
                     };
                     pending.start_dir(run, dir).await?;
                 }
@@ -331,8 +356,9 @@ impl NewListing {
             // The next backup must try the missing entries again, even if nothing has changed.
             self.dir.validator = None;
         }
+        let has_no_history = self.dir.hidden && self.dir.parts.is_empty();
         Ok(StoredEntries {
-            entries: vec![self.dir],
+            entries: Vec::from_iter((!has_no_history).then_some(self.dir)),
             has_failures: self.has_failures,
         })
     }

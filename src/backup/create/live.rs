@@ -3,7 +3,7 @@
 
 use crate::create::entry::digest;
 use crate::create::run::BackupRun;
-use dfs_client::{Located, ScanEntry, ScanItem, ScanRequest};
+use dfs_client::{DirInfo, Located, ScanEntry, ScanItem, ScanRequest};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{ChunkHash, DfsPath, FileId, FileInfo, FileVersion, Name, ReadLevel};
@@ -22,7 +22,8 @@ pub(super) struct LiveName {
 /// A cursor over such names of one live directory, in order.
 pub(super) struct LiveNames {
     pub(super) dir: DfsPath,
-    id: FileId,
+    /// `None`: it was removed, and its history is at its path.
+    id: Option<FileId>,
     /// The next request, and the version before which its first name continues. `None` at the end.
     next: Option<(ScanRequest, Option<FileVersion>)>,
     names: VecDeque<LiveName>,
@@ -39,30 +40,40 @@ struct OpenName {
 }
 
 impl LiveNames {
-    /// Finds the directory with this id, which is at `path` in the snapshot. `None`: it was removed.
+    /// Finds the directory with this id, which is at `path` in the snapshot. `None`: it was removed
+    /// with its history. If its parent `is_in_versioned`, a removal has usually only hidden it.
     pub(super) async fn open(
         run: &BackupRun,
         path: &DfsPath,
         id: FileId,
+        is_in_versioned: bool,
     ) -> Result<Option<LiveNames>> {
         let mut dir = run.path_then(path)?;
         if !is_at(run, id, &dir).await? {
             match locate(run, id, &dir).await? {
                 Some(moved) => dir = moved,
+                None if is_in_versioned && has_dir(run, &dir).await? => {
+                    return Ok(Some(LiveNames::at(dir, None)));
+                }
                 None => return Ok(None),
             }
         }
+        Ok(Some(LiveNames::at(dir, Some(id))))
+    }
+
+    /// Starts at the first name of a directory, which may be hidden.
+    pub(super) fn at(dir: DfsPath, id: Option<FileId>) -> LiveNames {
         let request = ScanRequest {
             limit: PAGE_VERSIONS,
             ..ScanRequest::new(&dir, "", "/", "")
         };
-        Ok(Some(LiveNames {
+        LiveNames {
             dir,
             id,
             next: Some((request, None)),
             names: VecDeque::new(),
             open: None,
-        }))
+        }
     }
 
     /// Returns the next name, unless it is after `last`. After an error, there is none.
@@ -87,7 +98,9 @@ impl LiveNames {
             if self.next.is_none() {
                 self.close_name()?;
                 // Otherwise the scan has listed nothing, or another directory.
-                if !is_at(run, self.id, &self.dir).await? {
+                if let Some(id) = self.id
+                    && !is_at(run, id, &self.dir).await?
+                {
                     return Err(moved_error());
                 }
             }
@@ -121,6 +134,52 @@ impl LiveNames {
             });
         }
         Ok(())
+    }
+}
+
+/// A cursor over the subdirectories of a live directory that may have been hidden at the time of the
+/// snapshot, in order: those that are hidden now, or were created since.
+#[derive(Default)]
+pub(super) struct HiddenDirs {
+    /// The directory, and the position of the next request. `None` at the end.
+    next: Option<(DfsPath, Vec<u8>)>,
+    pub(super) found: VecDeque<(Name, Box<DirInfo>)>,
+}
+
+impl HiddenDirs {
+    pub(super) fn of(dir: &DfsPath) -> HiddenDirs {
+        HiddenDirs {
+            next: Some((dir.clone(), Vec::new())),
+            found: VecDeque::new(),
+        }
+    }
+
+    /// Reads until `found` has the next one, if there is any. After an error, there is none.
+    pub(super) async fn fill(&mut self, run: &BackupRun) -> Result<()> {
+        while self.found.is_empty()
+            && let Some((path, from)) = self.next.take()
+        {
+            let page = run.client.objects().scan_subdirs(&path, from).await?;
+            for ScanItem { key, entry } in page.items {
+                if let ScanEntry::Subdir { dir, is_hidden } = entry
+                    && (is_hidden || !run.is_before_snapshot(dir.attrs.created))
+                {
+                    self.found.push_back((Name::parse(&key)?, dir));
+                }
+            }
+            self.next = page.next.map(|from| (path, from));
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a path has a directory or a hidden one.
+async fn has_dir(run: &BackupRun, path: &DfsPath) -> Result<bool> {
+    match run.client.objects().scan_subdirs(path, Vec::new()).await {
+        Err(error) if is_gone(&error) || matches!(error.reason, Some(Reason::NotDir { .. })) => {
+            Ok(false)
+        }
+        found => found.map(|_| true),
     }
 }
 

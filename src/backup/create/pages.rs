@@ -1,7 +1,7 @@
 //! Lists a directory of the snapshot page by page. In a versioned tree, it adds the names that had versions
 //! but no file.
 
-use crate::create::live::{LiveName, LiveNames};
+use crate::create::live::{HiddenDirs, LiveName, LiveNames};
 use crate::create::run::BackupRun;
 use dfs_client::{DirInfo, EntryInfo, ListOptions};
 use dfs_core::error::Result;
@@ -15,6 +15,7 @@ const PAGE_ENTRIES: usize = 512;
 pub(super) enum Listed {
     Entry(Name, EntryInfo),
     Removed(LiveName),
+    HiddenDir(Name, Box<DirInfo>),
 }
 
 /// A cursor over a directory.
@@ -23,6 +24,7 @@ pub(super) struct DirPages<'a> {
     path: &'a DfsPath,
     /// `None` outside a versioned tree, and if the directory was not found.
     pub(super) live: Option<LiveNames>,
+    hidden_dirs: HiddenDirs,
     entries: VecDeque<(Name, EntryInfo)>,
     after: Option<Name>,
     has_more: bool,
@@ -36,6 +38,7 @@ impl<'a> DirPages<'a> {
             run,
             path,
             live: None,
+            hidden_dirs: HiddenDirs::default(),
             entries: VecDeque::new(),
             after: None,
             has_more: true,
@@ -43,11 +46,23 @@ impl<'a> DirPages<'a> {
         }
     }
 
+    /// Makes it list only the history at a live path, for a directory that the snapshot lacks.
+    pub(super) fn use_hidden(&mut self, live_path: &DfsPath) {
+        self.has_more = false;
+        self.hidden_dirs = HiddenDirs::of(live_path);
+        self.live = Some(LiveNames::at(live_path.clone(), None));
+    }
+
     /// Makes it list the removed names too. `dir` is the directory in the snapshot.
-    pub(super) async fn add_removed(&mut self, dir: &DirInfo) -> Result<()> {
-        let found = LiveNames::open(self.run, self.path, dir.attrs.id).await;
+    pub(super) async fn add_removed(&mut self, dir: &DirInfo, is_in_versioned: bool) -> Result<()> {
+        let found = LiveNames::open(self.run, self.path, dir.attrs.id, is_in_versioned).await;
         match self.run.unless_history_fails(self.path, found).await? {
-            Some(Some(live)) => self.live = Some(live),
+            Some(Some(live)) => {
+                if dir.has_markers() {
+                    self.hidden_dirs = HiddenDirs::of(&live.dir);
+                }
+                self.live = Some(live);
+            }
             Some(None) if !dir.has_markers() => {}
             Some(None) => {
                 let text = "it was removed after the snapshot, so its delete markers are left out";
@@ -69,9 +84,17 @@ impl<'a> DirPages<'a> {
                 self.read_entries().await?;
                 continue;
             }
+            let filled = self.hidden_dirs.fill(self.run).await;
+            self.has_failures |= self
+                .run
+                .unless_history_fails(self.path, filled)
+                .await?
+                .is_none();
             let next = self.entries.front();
+            let hidden = self.hidden_dirs.found.front().map(|it| &it.0);
+            let last = next.map(|it| &it.0).into_iter().chain(hidden).min();
             if let Some(live) = &mut self.live {
-                let found = live.next_up_to(self.run, next.map(|it| &it.0)).await;
+                let found = live.next_up_to(self.run, last).await;
                 match self.run.unless_history_fails(self.path, found).await? {
                     Some(Some(found)) => {
                         let is_file = next.is_some_and(|(name, info)| {
@@ -83,6 +106,12 @@ impl<'a> DirPages<'a> {
                     Some(None) => {}
                     None => self.has_failures = true,
                 }
+            }
+            let is_due = |(name, _): &mut (Name, _)| next.is_none_or(|next| *name <= next.0);
+            if let Some((name, dir)) = self.hidden_dirs.found.pop_front_if(is_due) {
+                let is_listed = next.is_some_and(|it| it.0 == name && it.1.kind() == Kind::Dir);
+                page.extend((!is_listed).then_some(Listed::HiddenDir(name, dir)));
+                continue;
             }
             match self.entries.pop_front() {
                 Some((name, info)) => page.push(Listed::Entry(name, info)),
@@ -106,6 +135,7 @@ impl<'a> DirPages<'a> {
             self.has_more = false;
             // The files that are not listed would seem removed.
             self.live = None;
+            self.hidden_dirs = HiddenDirs::default();
             return Ok(());
         };
         let page = page.expect("even an empty directory has one page");

@@ -1,6 +1,6 @@
 //! Reads a directory or a history of the previous backup in step with that in the cluster.
 
-use crate::format::{BackupEntry, BlobRef, decode_versions};
+use crate::format::{BackupEntry, BlobRef, Rank, decode_versions};
 use crate::repository::BlobReader;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{FileVersion, Kind, Name};
@@ -26,7 +26,7 @@ impl PreviousListing {
     }
 
     /// Returns the entry at a [position](BackupEntry::position). Those of consecutive calls must ascend.
-    pub(super) async fn take(&mut self, position: (&Name, bool)) -> Result<Option<BackupEntry>> {
+    pub(super) async fn take(&mut self, position: (&Name, Rank)) -> Result<Option<BackupEntry>> {
         loop {
             match self.entries.front() {
                 Some(entry) if entry.position() > position => return Ok(None),

@@ -3,7 +3,7 @@
 use crate::repository::{BlobReader, BlobWriter};
 use dfs_client::{Client, Excludes, Exporter, lacks_permission};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, FileInfo, WallTime};
+use dfs_core::types::{DfsPath, FileInfo, Timestamp, WallTime};
 use dfs_env::Env;
 use futures::FutureExt;
 use futures::future::RemoteHandle;
@@ -68,7 +68,12 @@ impl BackupRun {
 
     /// Returns whether a live version is older than the snapshot, as far as the clocks agree.
     pub(super) fn precedes_snapshot(&self, file: &FileInfo) -> bool {
-        file.committed().wall_time() <= self.as_of
+        self.is_before_snapshot(file.committed())
+    }
+
+    /// The same for any time of a shard's leader.
+    pub(super) fn is_before_snapshot(&self, time: Timestamp) -> bool {
+        time.wall_time() <= self.as_of
     }
 
     /// Reports something that the backup lacks of the entry at `path`, and that no later one could have.

@@ -2,6 +2,7 @@
 //! that are called *parts*. A file with many extents lists them in parts too, and a name of a
 //! versioned tree its old versions.
 
+use crate::format::extent::BackupExtent;
 use crate::format::policy::BackupPolicy;
 use crate::format::settings::BackupSettings;
 use crate::format::values::{Base64, BlobHash, BlobRef, Hex};
@@ -10,8 +11,8 @@ use bytes::Bytes;
 use dfs_client::DirSettings;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{
-    CHUNK_BYTES_MAX, FILE_BYTES_MAX, INDEX_PAGES_MAX, LINK_TARGET_BYTES_MAX, PAGE_EXTENTS_MAX,
-    SNAPSHOTS_NAME, XATTRS_BYTES_MAX,
+    FILE_BYTES_MAX, INDEX_PAGES_MAX, LINK_TARGET_BYTES_MAX, PAGE_EXTENTS_MAX, SNAPSHOTS_NAME,
+    XATTRS_BYTES_MAX,
 };
 use dfs_core::types::{
     Device, DirOrigin, FileVersion, Gid, Kind, MODE_BITS, Name, Quota, Timestamp, Uid, Xattrs,
@@ -60,7 +61,7 @@ pub struct BackupEntry {
     pub files: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub dirs: u64,
-    /// The names at any depth below a directory that have only a delete marker.
+    /// The names at any depth below a directory that have only a delete marker, and hidden directories.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub markers: u64,
     /// The old versions and markers of a name, or of all names below a directory.
@@ -111,6 +112,9 @@ pub struct BackupEntry {
     /// How S3 shows a directory.
     #[serde(default, with = "OriginName", skip_serializing_if = "is_plain")]
     pub origin: DirOrigin,
+    /// The directory was removed, and has only delete markers and hidden directories.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hidden: bool,
     /// Opaque text by which the next backup recognizes an unchanged file or subtree.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub validator: Option<String>,
@@ -148,6 +152,7 @@ impl BackupEntry {
             quota: None,
             settings: None,
             origin: DirOrigin::Plain,
+            hidden: false,
             validator: None,
         }
     }
@@ -170,8 +175,8 @@ impl BackupEntry {
 
     /// Adds an entry of this directory, and everything below that, to its totals.
     pub fn count_child(&mut self, child: &BackupEntry) {
-        let is_dir = u64::from(child.kind == Kind::Dir);
-        let is_marker = u64::from(child.kind == Kind::DeleteMarker);
+        let is_dir = u64::from(child.kind == Kind::Dir && !child.hidden);
+        let is_marker = u64::from(child.is_removed());
         self.versions = self.versions.saturating_add(child.versions);
         self.markers = self
             .markers
@@ -200,9 +205,19 @@ impl BackupEntry {
         self.version.as_ref().map_or(&[], |it| &it.history)
     }
 
-    /// Returns its place in a listing. A delete marker precedes the directory that has its name.
-    pub fn position(&self) -> (&Name, bool) {
-        (&self.name, self.kind != Kind::DeleteMarker)
+    /// Returns its place in a listing. Of one name, a delete marker comes first, then a hidden directory.
+    pub fn position(&self) -> (&Name, Rank) {
+        let rank = match self.kind {
+            Kind::DeleteMarker => Rank::Marker,
+            _ if self.hidden => Rank::HiddenDir,
+            _ => Rank::Live,
+        };
+        (&self.name, rank)
+    }
+
+    /// Returns whether it is there only for its history.
+    pub fn is_removed(&self) -> bool {
+        self.position().1 != Rank::Live
     }
 
     /// Checks that the fields are in range and fit the kind.
@@ -230,6 +245,7 @@ impl BackupEntry {
                 .version
                 .as_ref()
                 .is_none_or(|it| it.is_valid() && self.kind != Kind::Dir)
+            && (self.kind == Kind::Dir || !self.hidden)
             && self.extents.len() <= LINE_EXTENTS_MAX
             && self.name.as_str() != SNAPSHOTS_NAME
             && (self.kind == Kind::Dir || self.parts.len() <= FILE_PARTS_MAX)
@@ -251,6 +267,14 @@ impl BackupEntry {
             self.name
         )))
     }
+}
+
+/// The order of the entries that share a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rank {
+    Marker,
+    HiddenDir,
+    Live,
 }
 
 /// What the lines of a part are.
@@ -280,49 +304,6 @@ fn is_zero(count: &u64) -> bool {
 
 fn is_link_target(target: &Base64) -> bool {
     (1..=LINK_TARGET_BYTES_MAX).contains(&target.0.len()) && !target.0.contains(&0)
-}
-
-/// A run of bytes of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BackupExtent {
-    /// This many zero bytes.
-    Hole(u64),
-    Blob(BlobRef),
-    /// A blob that was cut from a chunk of the cluster at `offset`. The next backup recognizes the
-    /// range by that, because the cluster does not know its hash.
-    Slice {
-        blob: BlobRef,
-        chunk: BlobHash,
-        offset: u32,
-    },
-}
-
-impl BackupExtent {
-    /// Returns the blob that holds exactly the extent's bytes; `None` for a hole.
-    pub fn blob(&self) -> Option<BlobRef> {
-        match *self {
-            BackupExtent::Hole(_) => None,
-            BackupExtent::Blob(blob) | BackupExtent::Slice { blob, .. } => Some(blob),
-        }
-    }
-
-    /// Returns the number of bytes of the file that the extent covers.
-    pub fn bytes(&self) -> u64 {
-        match *self {
-            BackupExtent::Hole(bytes) => bytes,
-            BackupExtent::Blob(blob) | BackupExtent::Slice { blob, .. } => blob.len.into(),
-        }
-    }
-
-    /// Returns the sum of the lengths, or `None` if it overflows or an extent is empty or too long.
-    pub fn total_bytes(extents: &[BackupExtent]) -> Option<u64> {
-        extents.iter().try_fold(0u64, |sum, extent| {
-            let bytes_max = extent.blob().map_or(FILE_BYTES_MAX, |_| CHUNK_BYTES_MAX);
-            let is_valid = (1..=bytes_max).contains(&extent.bytes());
-            sum.checked_add(extent.bytes()).filter(|_| is_valid)
-        })
-    }
 }
 
 /// Divides the entries of one directory into parts.
@@ -436,18 +417,24 @@ pub fn decode_extents(part: &[u8]) -> Result<Vec<BackupExtent>> {
 
 /// Validates an entry and its order, and makes its name the last one.
 fn accept(entry: &BackupEntry, last_name: &mut String) -> Result<()> {
-    // The name of a marker is followed by a NUL, which no name has.
-    let follows_marker = last_name.strip_suffix('\0') == Some(entry.name.as_str());
-    if entry.name.as_str() <= last_name.as_str() && !(follows_marker && entry.kind == Kind::Dir) {
+    // The name of a marker is followed by a NUL, which no name has, and that of a hidden directory by two.
+    let may_follow = match last_name.strip_prefix(entry.name.as_str()) {
+        Some("\0") => entry.kind == Kind::Dir,
+        Some("\0\0") => !matches!(entry.kind, Kind::Dir | Kind::DeleteMarker),
+        _ => false,
+    };
+    if entry.name.as_str() <= last_name.as_str() && !may_follow {
         return Err(invalid(format_args!(
             "`{}` is repeated or out of order",
             entry.name
         )));
     }
     entry.name.as_str().clone_into(last_name);
-    if entry.kind == Kind::DeleteMarker {
-        last_name.push('\0');
-    }
+    last_name.push_str(match entry.position().1 {
+        Rank::Marker => "\0",
+        Rank::HiddenDir => "\0\0",
+        Rank::Live => "",
+    });
     entry.validate()
 }
 

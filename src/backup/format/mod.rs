@@ -3,6 +3,7 @@
 //!
 //! - `manifest`: the description of one backup.
 //! - `listing`: the entries of a directory, and the extents of a file.
+//! - `extent`: one run of bytes of a file.
 //! - `policy`: the policy of a directory.
 //! - `version`: the id, the lock and the public ACL of a version.
 //! - [`pack`]: packs, their tables, and index files.
@@ -12,6 +13,7 @@
 //! - `values`: ids, hashes and byte strings in JSON.
 
 pub mod config;
+mod extent;
 pub mod frame;
 mod key;
 mod listing;
@@ -22,10 +24,9 @@ mod settings;
 mod values;
 mod version;
 
+pub use extent::BackupExtent;
 pub use key::RepositoryKey;
-pub use listing::{
-    BackupEntry, BackupExtent, HistoryEncoder, LISTING_BYTES_MAX, ListingEncoder, PartKind,
-};
+pub use listing::{BackupEntry, HistoryEncoder, LISTING_BYTES_MAX, ListingEncoder, PartKind, Rank};
 pub use listing::{decode_entries, decode_extents, decode_versions, encode_extents};
 pub use manifest::{BackupAccounts, BackupFailure, BackupGroup, BackupKey, BackupUser};
 pub use manifest::{FAILURES_MAX, Manifest};

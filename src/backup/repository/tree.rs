@@ -115,8 +115,8 @@ impl BlobReader {
             for entry in entries {
                 match entry.name.cmp(name) {
                     Ordering::Less => absent = Ok(None),
-                    // It counts only if no directory follows.
-                    Ordering::Equal if entry.kind == Kind::DeleteMarker => absent = Ok(Some(entry)),
+                    // It counts only if no other entry has its name.
+                    Ordering::Equal if entry.is_removed() => absent = Ok(Some(entry)),
                     Ordering::Equal => return Ok(Some(entry)),
                     Ordering::Greater => return absent,
                 }

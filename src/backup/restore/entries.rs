@@ -204,7 +204,7 @@ async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<RestoreC
         Kind::Socket => Some(Special::Socket),
         Kind::CharDevice => entry.device.map(Special::CharDevice),
         Kind::BlockDevice => entry.device.map(Special::BlockDevice),
-        Kind::DeleteMarker => return Ok(RestoreContent::Deleted),
+        Kind::DeleteMarker => return Ok(RestoreContent::Deleted(Vec::new())),
     };
     let special = special.ok_or_else(|| Error::corrupt("its entry does not fit its type"))?;
     Ok(RestoreContent::Special(special))

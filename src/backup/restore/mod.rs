@@ -176,7 +176,7 @@ fn is_of_bucket(entry: &RestoreEntry, root: &[Name], buckets: &DfsPath) -> bool 
             names.next_back().is_some() && names.eq(buckets.names())
         }
         RestoreContent::File(file) => file.s3_checksum.is_some() && !entry.path.is_root(),
-        RestoreContent::Special(_) | RestoreContent::Deleted => false,
+        RestoreContent::Special(_) | RestoreContent::Deleted(_) => false,
     }
 }
 

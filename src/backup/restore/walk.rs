@@ -13,6 +13,7 @@ use dfs_core::types::{DfsPath, Name};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
+use std::sync::Arc;
 
 /// A depth-first walk of a backup.
 struct BackupWalk {
@@ -24,6 +25,8 @@ struct BackupWalk {
     listings: ListingWalk,
     /// How many more entries the manifest allows.
     entries_left: u64,
+    /// The hidden directories that were entered and not left.
+    hidden_dirs: Vec<Arc<RestoreEntry>>,
 }
 
 /// Yields `root`, which is at `subpath` of the backup, and then everything below it.
@@ -39,6 +42,7 @@ pub(super) fn entries(
         subpath: subpath.clone(),
         root: Some((root, inherited)),
         listings: ListingWalk::new(reader),
+        hidden_dirs: Vec::new(),
         entries_left: [manifest.files, manifest.dirs, manifest.root.markers]
             .into_iter()
             .fold(0, u64::saturating_add),
@@ -93,19 +97,42 @@ impl BackupWalk {
             }
             return Some(entry);
         }
-        let (dir, child) = self.listings.next().await?;
-        if self.entries_left == 0 {
-            self.listings.stop();
-            let why = "the backup has more entries than its manifest states";
-            return Some(Err(Error::corrupt(why)));
-        }
-        self.entries_left -= 1;
-        Some(
-            match child.and_then(|entry| Ok((dir.join(&entry.name)?, entry))) {
-                Ok((path, entry)) => self.visit(path, entry).await,
+        loop {
+            let (dir, child) = self.listings.next().await?;
+            if self.entries_left == 0 {
+                self.listings.stop();
+                let why = "the backup has more entries than its manifest states";
+                return Some(Err(Error::corrupt(why)));
+            }
+            self.entries_left -= 1;
+            let found = match child.and_then(|entry| Ok((dir.join(&entry.name)?, entry))) {
+                Ok((path, entry)) => self.visit_child(path, entry).await,
                 Err(error) => Err(self.error_at(&dir, error)),
-            },
-        )
+            };
+            if let Some(found) = found.transpose() {
+                return Some(found);
+            }
+        }
+    }
+
+    /// Like [`visit`](Self::visit), but keeps a hidden directory for the markers below it.
+    async fn visit_child(
+        &mut self,
+        path: DfsPath,
+        entry: BackupEntry,
+    ) -> Result<Option<RestoreEntry>> {
+        self.hidden_dirs
+            .retain(|dir| dir.path.depth() < path.depth());
+        let is_hidden = entry.hidden;
+        let mut entry = self.visit(path, entry).await?;
+        if is_hidden {
+            self.hidden_dirs.push(Arc::new(entry));
+            return Ok(None);
+        }
+        if let RestoreContent::Deleted(dirs) = &mut entry.content {
+            dirs.clone_from(&self.hidden_dirs);
+        }
+        Ok(Some(entry))
     }
 
     /// Converts an entry, and enters it if it is a directory.

@@ -129,7 +129,7 @@ pub fn lacks_permission(error: &Error) -> bool {
 
 /// Returns whether a directory was not removed because of the versions or delete markers below it.
 pub(crate) fn has_versions(error: &Error) -> bool {
-    error.is(VersioningReason::HasVersions.into())
+    error.is(VersioningReason::HasVersions.into()) || error.is(VersioningReason::CannotHide.into())
 }
 
 /// Returns whether a tree that was not removed in one step can be removed entry by entry.
@@ -142,7 +142,7 @@ pub fn needs_walk(error: &Error) -> bool {
 pub(crate) fn markers_in_the_way() -> Error {
     Error::new(
         Code::Conflict,
-        "a directory with delete markers has the name of this file",
+        "a directory with delete markers has the name of this file, and cannot be hidden",
     )
     .hint("rename the directory, or erase its history with `dfs rm -r --purge`")
 }

@@ -28,8 +28,8 @@ struct Remover<'a> {
     purge: bool,
     on_failure: OnFailure<'a>,
     failed: u64,
-    /// Counts the signs of delete markers. The directories above those stay.
-    markers: u64,
+    /// Directories with delete markers that cannot be hidden. Their ancestors stay too.
+    kept: u64,
 }
 
 impl<'a> Fs<'a> {
@@ -38,7 +38,7 @@ impl<'a> Fs<'a> {
     /// the error of each entry that stays. With `purge`, nothing goes to the trash.
     ///
     /// Inside a versioned tree, each file gets a delete marker, and the directories that hold markers
-    /// stay. The report then has [`Effect::KEPT_FOREVER`].
+    /// are hidden, or stay if they cannot be. The report then has [`Effect::KEPT_FOREVER`].
     ///
     /// # Errors
     /// As [`change`](Fs::change); `partial` if entries stay.
@@ -81,7 +81,7 @@ impl<'a> Fs<'a> {
                 .client
                 .files()
                 .earlier_reply(&ids, std::iter::once(path.clone()));
-            let mut has_markers = false;
+            let mut must_stay = false;
             if earlier.await?.is_none() {
                 // Otherwise the walk would empty the tree, and only then fail.
                 self.client.snapshots().ensure_none_in(path).await?;
@@ -90,11 +90,11 @@ impl<'a> Fs<'a> {
                     purge,
                     on_failure,
                     failed: 0,
-                    markers: 0,
+                    kept: 0,
                 };
                 remover.empty(path).await?;
                 remover.purge_markers(path).await?;
-                has_markers = remover.markers > 0;
+                must_stay = remover.kept > 0;
                 if remover.failed > 0 {
                     let why = format!("not removed (failures below it: {})", remover.failed);
                     let error = Error::new(Code::Partial, why).at(path);
@@ -103,7 +103,7 @@ impl<'a> Fs<'a> {
                     );
                 }
             }
-            self.remove_top(path, purge, has_markers, &ids).await
+            self.remove_top(path, purge, must_stay, &ids).await
         })
     }
 
@@ -112,7 +112,7 @@ impl<'a> Fs<'a> {
         self,
         path: &DfsPath,
         purge: bool,
-        has_markers: bool,
+        must_stay: bool,
         ids: &OpIds,
     ) -> Result<ChangeReport> {
         let rmdir = remove(path, Removal::EmptyDir, purge);
@@ -121,7 +121,7 @@ impl<'a> Fs<'a> {
             precondition: Precondition::Any,
             posix: None,
         };
-        let op = if has_markers {
+        let op = if must_stay {
             check.clone()
         } else {
             rmdir.clone()
@@ -161,11 +161,11 @@ impl Remover<'_> {
                 WalkStep::Entry(entry) => {
                     // It is a directory now, even if it was listed as a file.
                     walk.enter(&entry.name, entry.path);
-                    kept_before.push(self.failed + self.markers);
+                    kept_before.push(self.failed + self.kept);
                 }
                 WalkStep::Leave(dir) => {
                     self.purge_markers(&dir).await?;
-                    let is_empty = kept_before.pop() == Some(self.failed + self.markers);
+                    let is_empty = kept_before.pop() == Some(self.failed + self.kept);
                     if is_empty {
                         self.remove_all(&[dir], Removal::EmptyDir).await?;
                     }
@@ -177,7 +177,8 @@ impl Remover<'_> {
         Ok(())
     }
 
-    /// In a purge, erases the names of a directory that are behind delete markers.
+    /// In a purge, erases the names of a directory that are behind delete markers, and its hidden
+    /// directories.
     async fn purge_markers(&mut self, dir: &DfsPath) -> Result<()> {
         let mut options = ScanOptions {
             delimiter: "/".into(),
@@ -187,6 +188,9 @@ impl Remover<'_> {
         // If it cannot be read, its listing or its removal reports that.
         let mut has_more =
             self.purge && matches!(self.client.versioning().state(dir).await, Ok(Some(_)));
+        if has_more {
+            self.purge_hidden_dirs(dir).await?;
+        }
         while has_more {
             self.client.ensure_not_cancelled()?;
             let page = match self
@@ -209,6 +213,32 @@ impl Remover<'_> {
             }
             self.remove_all(&paths, Removal::File).await?;
             has_more = page.is_truncated;
+        }
+        Ok(())
+    }
+
+    async fn purge_hidden_dirs(&mut self, dir: &DfsPath) -> Result<()> {
+        let mut next = Some(Vec::new());
+        while let Some(from) = next {
+            let page = match self.client.objects().scan_subdirs(dir, from).await {
+                Ok(page) => page,
+                Err(error) if lacks_permission(&error) => break,
+                Err(error) => return self.fail(error),
+            };
+            let mut paths = Vec::new();
+            for ScanItem { key, entry } in page.items {
+                if matches!(
+                    entry,
+                    ScanEntry::Subdir {
+                        is_hidden: true,
+                        ..
+                    }
+                ) {
+                    paths.push(dir.join(&Name::parse(&key)?)?);
+                }
+            }
+            self.remove_all(&paths, Removal::Tree).await?;
+            next = page.next;
         }
         Ok(())
     }
@@ -238,11 +268,11 @@ impl Remover<'_> {
             let results = self.client.fs().change_many(ops, &OpIds::Automatic).await?;
             for (path, result) in paths.iter().zip(results) {
                 match result {
-                    Ok(removed) => self.markers += u64::from(removed.done.effect == MARKED),
+                    Ok(_) => {}
                     Err(error) if what == Removal::Tree && needs_walk(&error) => {
                         subdirs.extend(path.name())
                     }
-                    Err(error) if !purge && has_versions(&error) => self.markers += 1,
+                    Err(error) if !purge && has_versions(&error) => self.kept += 1,
                     Err(error) => self.fail(error)?,
                 }
             }
@@ -294,7 +324,7 @@ mod tests {
             purge: false,
             on_failure: &|_| {},
             failed: 0,
-            markers: 0,
+            kept: 0,
         };
         let error = remover.empty(path("/d")).await.unwrap_err();
         assert_eq!(error.code, Code::Interrupted);

@@ -167,7 +167,7 @@ impl<'a> TargetCheck<'a> {
         let (Some(copy), Some(original)) = (entry.new_info(), &original) else {
             return match entry.new_info() {
                 None => original.as_ref().is_none_or(is_implicit),
-                // Delete markers keep it, perhaps in a child shard. Its entries have their own checks.
+                // Delete markers keep it if it cannot be hidden. Its entries have their own checks.
                 Some(EntryInfo::Dir(dir)) => {
                     dir.has_markers() || dir.stats.junctions > 0 && entry.old.is_some()
                 }
@@ -236,7 +236,7 @@ fn is_copied_policy(copy: Policy, original: Policy, before: Policy) -> bool {
 
 /// Returns the relative path of an entry that `source` has created or removed since `base`, and `target`
 /// has not. Directories count only if they are missing and not implicit: the target prunes empty ones,
-/// and keeps those with delete markers.
+/// and keeps those with delete markers that it cannot hide.
 pub(super) async fn find_unapplied(
     base: Option<&RemoteTree>,
     source: &RemoteTree,

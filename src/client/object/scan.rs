@@ -137,6 +137,17 @@ impl<'a> Objects<'a> {
         Ok((page, before))
     }
 
+    /// Returns the next subdirectories of `dir` as [`ScanEntry::Subdir`], from a position on. That starts
+    /// empty, and is then the `next` of the previous page. `dir` may be hidden itself.
+    pub async fn scan_subdirs(self, dir: &DfsPath, from: Vec<u8>) -> Result<ScanPage> {
+        let request = ScanRequest {
+            from,
+            ..ScanRequest::new(dir, "", "", "")
+        };
+        self.scan_shard(request, ScanMode::Subdirs, ReadLevel::Linearizable)
+            .await
+    }
+
     async fn scan_shard(
         self,
         request: ScanRequest,

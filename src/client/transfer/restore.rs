@@ -100,8 +100,9 @@ pub enum RestoreContent {
     File(Arc<RestoreFile>),
     /// A symbolic link or a special file.
     Special(Special),
-    /// A delete marker. A directory with the same path may be the next entry.
-    Deleted,
+    /// A delete marker. A directory with the same path may be the next entry. It brings those of its
+    /// ancestors that are hidden, outermost first, which are no entries of the tree themselves.
+    Deleted(Vec<Arc<RestoreEntry>>),
 }
 
 /// The content of a regular file.
@@ -157,12 +158,26 @@ impl RestoreEntry {
             RestoreContent::Dir(..) => Kind::Dir,
             RestoreContent::File(_) => Kind::File,
             RestoreContent::Special(special) => special.kind(),
-            RestoreContent::Deleted => Kind::DeleteMarker,
+            RestoreContent::Deleted(_) => Kind::DeleteMarker,
         }
     }
 
     pub(crate) fn is_deleted(&self) -> bool {
-        matches!(self.content, RestoreContent::Deleted)
+        matches!(self.content, RestoreContent::Deleted(_))
+    }
+
+    pub(crate) fn hidden_dirs(&self) -> &[Arc<RestoreEntry>] {
+        match &self.content {
+            RestoreContent::Deleted(dirs) => dirs,
+            _ => &[],
+        }
+    }
+
+    /// Returns its path, or that of its outermost hidden ancestor.
+    pub(crate) fn path_in_live_dir(&self) -> &DfsPath {
+        self.hidden_dirs()
+            .first()
+            .map_or(&self.path, |dir| &dir.path)
     }
 
     pub(crate) fn file(&self) -> Option<&Arc<RestoreFile>> {

@@ -131,7 +131,7 @@ async fn list_entries(repository: &Repository, id: &str, args: &Args, cx: &Conte
             }
             part => part?,
         };
-        let shown = entries.iter().filter(|it| it.kind != Kind::DeleteMarker);
+        let shown = entries.iter().filter(|it| !it.is_removed());
         for entry in shown.map(|entry| entry_json(&dir, entry)) {
             if cx.json() {
                 cx.out.text(std::mem::replace(&mut separator, ","))?;

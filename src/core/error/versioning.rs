@@ -54,6 +54,10 @@ pub enum VersioningReason {
     NotVersioned,
     /// A version cannot be restored under its number, or between the versions around that.
     NoPlaceForVersion,
+    /// `ENOTEMPTY`: the directory holds only history, but is a shard's root or has settings that govern it.
+    CannotHide,
+    /// A hidden directory has too many versions to record that it has kept some user out.
+    WouldOpenHistory,
 }
 
 impl VersioningReason {
@@ -84,9 +88,10 @@ impl VersioningReason {
             | V::NotVersioned
             | V::NoPlaceForVersion
             | V::MustCopy
+            | V::WouldOpenHistory
             | V::NameHasVersions => Code::Conflict,
             V::InvalidRetention => Code::Usage,
-            V::HasVersions => Code::NotEmpty,
+            V::HasVersions | V::CannotHide => Code::NotEmpty,
             V::TooManyVersions => Code::NoSpace,
             V::IsDeleteMarker => Code::NotFound,
         }
@@ -127,6 +132,14 @@ impl VersioningReason {
                  another user, separate hard links, or gain rights under a bucket's rules"
             }
             V::HasVersions => "the directory holds versions or delete markers",
+            V::CannotHide => {
+                "the directory holds delete markers, and sets versioning, is a bucket or is the root \
+                 of a shard that cannot be merged"
+            }
+            V::WouldOpenHistory => {
+                "other permissions could open the many old versions below a removed directory of \
+                 this name"
+            }
             V::NameHasVersions => "the name has a delete marker without a version",
             V::TooManyVersions => {
                 return format!("too many versions (the limit is {HISTORY_VERSIONS_MAX})");
@@ -171,6 +184,10 @@ impl VersioningReason {
             V::InvalidRetention => "choose another date",
             V::MustCopy => "copy it with `dfs cp -r`, then remove it",
             V::HasVersions => "`dfs rm -r --purge` erases them for good",
+            V::CannotHide => "rename it, or erase them for good with `dfs rm -r --purge`",
+            V::WouldOpenHistory => {
+                "bring it back with `dfs undelete`, or erase them with `dfs rm -r --purge`"
+            }
             V::NameHasVersions => "erase the marker first with `dfs rm --purge`",
             V::TooManyVersions => "erase some with `dfs rm --version`, or with a lifecycle rule",
             V::IsDeleteMarker => "`dfs versions` shows the versions with content",

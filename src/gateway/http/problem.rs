@@ -160,7 +160,9 @@ fn versioning_hint(reason: VersioningReason) -> Option<&'static str> {
     Some(match reason {
         V::LegalHold => "DELETE /v1/legal-hold/PATH?version=N releases it",
         V::NoObjectLock => "enable it with PUT /v1/versioning/DIRECTORY",
-        V::HasVersions | V::NameHasVersions => "a removal with `purge=true` erases them for good",
+        V::HasVersions | V::NameHasVersions | V::CannotHide | V::WouldOpenHistory => {
+            "a removal with `purge=true` erases them for good"
+        }
         V::TooManyVersions => "erase some: DELETE /v1/versions/PATH?version=N",
         V::IsDeleteMarker => "GET /v1/versions/PATH shows the versions with content",
         _ => return None,

@@ -122,10 +122,12 @@ pub(crate) fn of_versioning(why: VersioningReason, path: impl std::fmt::Display)
         | V::NotVersioned
         | V::NoPlaceForVersion => (S::InvalidBucketState, None),
         V::InvalidRetention => (S::InvalidArgument, None),
-        V::MustCopy | V::NameHasVersions => {
+        V::MustCopy | V::NameHasVersions | V::WouldOpenHistory => {
             (S::InvalidRequest, Some("use CopyObject and DeleteObject"))
         }
-        V::HasVersions => (S::BucketNotEmpty, Some("delete them by their ids first")),
+        V::HasVersions | V::CannotHide => {
+            (S::BucketNotEmpty, Some("delete them by their ids first"))
+        }
         // Not 507, which clients would retry.
         V::TooManyVersions => (
             S::InvalidRequest,

@@ -44,6 +44,8 @@ pub(super) enum Obstacle {
     Denied(Denials),
     /// Its operations depend on each other across the boundary of the shard at this path.
     Boundary(DfsPath),
+    /// Like `NotEmpty`, but the shard at this path holds only history, which a merge would let it hide.
+    History(DfsPath, BTreeMap<GroupId, Blocker>),
 }
 
 impl Obstacle {
@@ -51,9 +53,10 @@ impl Obstacle {
     pub fn into_error(self) -> Error {
         match self {
             Obstacle::Failed(error) => error,
-            Obstacle::NotEmpty(_) | Obstacle::Denied(_) | Obstacle::Boundary(_) => {
-                Reason::PreparationOutdated.into()
-            }
+            Obstacle::NotEmpty(_)
+            | Obstacle::Denied(_)
+            | Obstacle::Boundary(_)
+            | Obstacle::History(..) => Reason::PreparationOutdated.into(),
         }
     }
 }

@@ -11,8 +11,7 @@
 use crate::change::data::Data;
 use crate::change::lease::LeaseOp;
 use crate::change::object::{ObjectOp, ObjectStep};
-use crate::change::op::{EntryRef, MultipartOp, MultipartStep, Op, Target, Write};
-use crate::change::policy::AdminStep;
+use crate::change::op::{AdminStep, EntryRef, MultipartOp, MultipartStep, Op, Target, Write};
 use crate::change::snapshot::{SnapshotOp, SnapshotStep};
 use crate::change::version::VersionStep;
 use dfs_core::types::{
@@ -239,6 +238,9 @@ impl Op {
                 ..at(path, R::Attributes, Space::NotNeeded, Audit::IfDenied)
             },
             Op::Administer { path, step } => match **step {
+                AdminStep::RestoreHiddenDir { .. } => {
+                    at(path, R::Changed, Space::Needed, Audit::IfDenied)
+                }
                 AdminStep::RecordRun { .. } => of_settings(path, Audit::IfDenied),
                 AdminStep::SetCeilings { .. }
                 | AdminStep::NarrowAuthor(_)

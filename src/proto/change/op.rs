@@ -1,9 +1,11 @@
 //! The changes that a client can request. Shards store them in their logs: append variants, never
 //! reorder.
 
+mod admin;
 mod attrs;
 mod posix;
 
+pub use admin::AdminStep;
 pub use attrs::{AttrChanges, ModeChange, SourceAttrs, XattrChange};
 pub use posix::PosixOptions;
 
@@ -11,7 +13,6 @@ use crate::change::data::Data;
 use crate::change::lease::LeaseOp;
 use crate::change::multipart::PartDigests;
 use crate::change::object::ObjectOp;
-use crate::change::policy::AdminStep;
 use crate::change::snapshot::SnapshotOp;
 use crate::change::version::{NewLock, NewPublicAcl};
 use dfs_access::DocumentKind;

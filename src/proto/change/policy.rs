@@ -1,7 +1,6 @@
 //! What operations on the settings of a directory carry besides a policy.
 
-use dfs_access::{Document, DocumentKind, PolicyFields, User};
-use dfs_core::types::{Ceilings, Extension, WallTime};
+use dfs_core::types::{Extension, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// Lets a [`Mutation`](crate::Mutation) set a redundancy that survives fewer failures than the
@@ -11,27 +10,6 @@ pub struct AllowLowerTolerance;
 
 impl Extension for AllowLowerTolerance {
     const TAG: u16 = 131;
-}
-
-/// What [`Op::Administer`](crate::Op::Administer) does to a directory.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AdminStep {
-    /// Sets these ceilings. The others stay, unless `reset` removes them.
-    SetCeilings { set: Ceilings, reset: bool },
-    /// Takes from the authors of its documents what this account no longer has.
-    NarrowAuthor(User),
-    /// Replaces the record of its lifecycle runs. Changes nothing unless that is still `old`.
-    RecordRun {
-        old: Option<LifecycleRecord>,
-        new: LifecycleRecord,
-    },
-    /// Sets a document of another directory, with the author, the path and the owner that it has there.
-    CopyDocument {
-        kind: DocumentKind,
-        document: Document,
-    },
-    /// Lets the owner change these fields of the policy, although an administrator has set them.
-    ReleaseFields(PolicyFields),
 }
 
 /// The extension field of a bucket by which gateways share the runs of its lifecycle rules. A change of

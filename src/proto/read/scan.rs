@@ -4,6 +4,7 @@
 //! *position* is any byte string, and orders like a key. A scan reads the keys at or after a
 //! position in one shard, and returns the position at which to continue, in whichever shard.
 
+use crate::read::dir::DirInfo;
 use dfs_core::types::{Attrs, DfsPath, FileInfo, FileVersion, Name};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,9 @@ pub enum ScanMode {
     Keys,
     /// All versions and delete markers. Of the key at the start, only those `before` a number.
     Versions { before: Option<FileVersion> },
+    /// No objects, but each directory in `bucket` under its name, also a hidden one, which was removed with
+    /// history below it. The roots of shards are left out. The prefix and the delimiter must be empty.
+    Subdirs,
 }
 
 impl ScanRequest {
@@ -153,6 +157,8 @@ pub enum ScanEntry {
     /// A version of a regular file, or a delete marker. A scan of versions returns these instead of
     /// `Object`, newest first. Without versioning, an unreadable file has only its current one.
     Version { file: FileInfo, is_latest: bool },
+    /// The only entry of [`ScanMode::Subdirs`].
+    Subdir { dir: Box<DirInfo>, is_hidden: bool },
 }
 
 #[cfg(test)]

@@ -7,10 +7,11 @@
 use crate::check::Check;
 use crate::schema::keys;
 use crate::schema::records::{Deleted, DirRecord, Entry, Reach, decode, encode};
-use crate::schema::versioning::{is_deletion_key, is_marker_key};
+use crate::schema::versioning::{is_deletion_key, is_marker_key, marker_sequence};
 use crate::state::dir_delta::{DirDelta, attrs_hash, newest_of};
 use crate::state::subtree::{DIR_ROWS, DirRow};
 use bytes::Bytes;
+use dfs_access::DirSettings;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Inode, Kind, Name};
 use dfs_store::record::record_hash;
@@ -23,8 +24,10 @@ const SUBDIRS_AHEAD_MAX: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     Live,
-    /// Behind a delete marker, or in a copy from or for another shard.
-    Hidden,
+    /// Behind a delete marker, or in a hidden directory.
+    History,
+    /// In a copy from or for another shard.
+    Copy,
     /// A user has removed it or an ancestor.
     Trash,
 }
@@ -32,10 +35,11 @@ enum Place {
 impl Place {
     /// Returns the place of a row's entry, given that of its directory.
     fn of_row(self, row: &Deleted) -> Place {
-        if self != Place::Trash && (row.is_hidden() || row.is_marker()) {
-            Place::Hidden
-        } else {
-            Place::Trash
+        match self {
+            Place::Live | Place::History if row.is_marker() => Place::History,
+            Place::Copy if row.is_marker() => Place::Copy,
+            Place::Live | Place::History | Place::Copy if row.is_hidden() => Place::Copy,
+            _ => Place::Trash,
         }
     }
 }
@@ -160,7 +164,7 @@ impl Check<'_> {
                     self.marker(dir.inode, &name, key, &row)?;
                 }
                 let place = dir.place.of_row(&row);
-                DirDelta::of_deletion(&row, self.entry(dir, &name, &row.entry, place)?.checksum)
+                DirDelta::of_deletion(&row, self.entry(dir, &name, &row.entry, place)?)
             }
             Ok((name, DirRow::Upload(upload))) => {
                 self.upload(dir.inode, &name, key, &upload)?;
@@ -180,13 +184,25 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Checks that a marker row has its key, and that no file has its name.
+    /// Checks that a marker row has its key, and that no entry of its kind has its name. A hidden
+    /// directory must have neither entries nor settings.
     fn marker(&mut self, dir: Inode, name: &Name, key: &[u8], row: &Deleted) -> Result<()> {
         let entry = self.view.get(&keys::entry(dir, name))?;
-        let has_file = entry.is_some_and(|raw| matches!(decode(&raw), Ok(Entry::File { .. })));
-        if has_file || row.is_marker() != is_marker_key(key) {
+        let is_dir = row.entry.kind() == Kind::Dir;
+        let entry = entry.and_then(|raw| decode::<Entry>(&raw).ok());
+        let is_taken = entry.is_some_and(|entry| (entry.kind() == Kind::Dir) == is_dir);
+        let own_key = marker_sequence(&row.entry).map(|it| keys::deleted(dir, name, it));
+        if is_taken || !row.is_marker() || own_key.as_deref() != Some(key) {
             self.problem(format!(
                 "the delete marker of {name} in directory {dir} is misplaced"
+            ));
+        }
+        if let Entry::Dir { inode, .. } = row.entry
+            && let Some(record) = self.dir_record(inode)?
+            && (record.stats.entries > 0 || record.settings != DirSettings::default())
+        {
+            self.problem(format!(
+                "the hidden directory {inode} has entries or settings"
             ));
         }
         Ok(())
@@ -218,11 +234,7 @@ impl Check<'_> {
                     self.report.versions += if live { u64::from(*old_versions) } else { 0 };
                     let sums = self.file(*inode, *old_versions, file, place == Place::Trash)?;
                     // An import or a purge may have only some of the versions.
-                    if live
-                        || dir.place == Place::Live
-                            && place == Place::Hidden
-                            && file.kind() == Kind::DeleteMarker
-                    {
+                    if live || place == Place::History {
                         self.version_bytes(*inode, file, &sums);
                     }
                 }

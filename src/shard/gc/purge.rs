@@ -109,11 +109,17 @@ impl ParentRow {
     }
 
     /// Returns the highest directory whose recursive stats include the rows of the linked one.
-    fn stats_until(&self) -> Inode {
-        match self {
+    fn stats_until(&self, batch: &mut WriteBatch<'_>) -> Result<Inode> {
+        let inode = self.entry().inode();
+        Ok(match self {
             ParentRow::Entry { stats_until, .. } => *stats_until,
-            ParentRow::Deleted(deletion) => deletion.row.entry.inode(),
-        }
+            ParentRow::Deleted(hidden)
+                if hidden.row.is_marker() && hidden.row.entry.file().is_none() =>
+            {
+                resolve::removed_ancestor(batch, inode)?.unwrap_or(inode)
+            }
+            ParentRow::Deleted(_) => inode,
+        })
     }
 }
 
@@ -177,7 +183,7 @@ fn purge_tree(
             budget.take(drop_leaf(batch, &frame.link, removed)?);
             continue;
         };
-        let stats_until = frame.link.stats_until();
+        let stats_until = frame.link.stats_until(batch)?;
         let visible_until = frame.link.visible_until();
         frames.push(frame);
         match DirRow::decode(&key, &raw)? {
@@ -250,7 +256,8 @@ fn drop_old_versions(
 /// Drops a file, a junction or an empty directory with its link. `removed` is the time at which
 /// its tree was removed. Returns about the number of records changed.
 fn drop_leaf(batch: &mut WriteBatch<'_>, link: &ParentRow, removed: ShardTime) -> Result<u64> {
-    leases::purge(batch, link.entry(), link.stats_until())?;
+    let stats_until = link.stats_until(batch)?;
+    leases::purge(batch, link.entry(), stats_until)?;
     match link {
         ParentRow::Deleted(marker) if marker.row.is_marker() => {
             let scope = resolve::scope_of(batch, keys::inode_of(&marker.key)?)?;

@@ -29,7 +29,8 @@ use dfs_proto::{Effect, OpOutput};
 
 pub(crate) use crate::state::permission::require;
 pub(crate) use paths::{
-    Goal, locate, look_up, look_up_root, name_of, target, target_entry, unless_denied,
+    Goal, entry_to_restore, locate, locate_hidden, locate_history, look_up, look_up_root, name_of,
+    target, target_entry, target_in_history, unless_denied,
 };
 
 /// Deletions of one name by other users that an undelete skips. Each costs a seek.

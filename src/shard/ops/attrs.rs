@@ -186,7 +186,9 @@ pub(crate) fn administer(
         AdminStep::ReleaseFields(fields) => {
             record.settings.admin_fields = record.settings.admin_fields.without(*fields);
         }
-        AdminStep::CopyDocument { .. } => unreachable!("it is applied like any document"),
+        AdminStep::CopyDocument { .. } | AdminStep::RestoreHiddenDir { .. } => {
+            unreachable!("it is dispatched elsewhere")
+        }
         AdminStep::RecordRun { old, new } => {
             if new.position.len() + new.failure.as_ref().map_or(0, String::len)
                 > LifecycleRecord::BYTES_MAX

@@ -6,13 +6,14 @@ use crate::ops::writable::{self, Grant};
 use crate::schema::records::{DirRecord, Entry, LoggedChange};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
+use crate::state::changelog::Stamp;
 use crate::state::intents::ensure_no_intent;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, changelog, entries, permission, tags};
-use crate::versioning::tree;
+use crate::versioning::{hidden_dirs, markers, takeover, tree};
 use dfs_access::{Action, Details, Rule, SET_GID, STICKY, Subject};
-use dfs_core::error::Reason;
+use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Precondition};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
 
@@ -128,6 +129,68 @@ pub(crate) fn create(
 ) -> StepResult<Entry> {
     resolve::check_name(&location.name)?;
     tree::ensure_writable(caller, location)?;
+    let (inode, record) = new_record(batch, caller, location, changes, origin, rule)?;
+    let id = record.attrs.id;
+    let created = LoggedChange::Created(Kind::Dir);
+    let stamp = changelog::record(batch, caller, id, location, created);
+    if let Some(hidden) = markers::find_dir_at(batch, location)? {
+        return takeover::recreate(batch, stamp, location, &hidden, record);
+    }
+    entries::create_dir(batch, stamp, inode, record)?;
+    let entry = Entry::Dir { inode, id };
+    entries::set(batch, stamp, location, None, Some(&entry))?;
+    Ok(entry)
+}
+
+/// Applies `AdminStep::RestoreHiddenDir`. No listing changes, so there is no change row.
+pub(crate) fn restore_hidden(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+    changes: &AttrChanges,
+    origin: DirOrigin,
+) -> StepResult<OpOutput> {
+    let location = &access::target_in_history(batch, caller, path)?;
+    let details = Details::default();
+    access::require(
+        batch,
+        caller,
+        Action::Administer,
+        location,
+        Subject::DirName,
+        details,
+    )?;
+    if location.versioned_tree().is_none() {
+        return reject(VersioningReason::NotVersioned);
+    }
+    let found = resolve::find(batch, location.parent, &location.name)?;
+    if found.is_some_and(|found| found.entry.kind() == Kind::Dir)
+        || markers::find_dir_at(batch, location)?.is_some()
+    {
+        return Ok(OpOutput::UNCHANGED);
+    }
+    let (inode, record) = new_record(batch, caller, location, changes, origin, None)?;
+    let id = record.attrs.id;
+    let stamp = Stamp {
+        revision: batch.header().revision,
+        wall: caller.wall,
+    };
+    entries::create_dir(batch, stamp, inode, record)?;
+    let entry = Entry::Dir { inode, id };
+    let output = entry.output(Effect::Changed);
+    hidden_dirs::insert(batch, caller, location, entry)?;
+    Ok(output)
+}
+
+/// Returns an unused inode, and the record of a new directory at a location.
+fn new_record(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    changes: &AttrChanges,
+    origin: DirOrigin,
+    rule: Option<Rule>,
+) -> StepResult<(Inode, DirRecord)> {
     let inode = batch.next_inode()?;
     let mut record = DirRecord {
         parent: location.parent,
@@ -154,11 +217,5 @@ pub(crate) fn create(
     if is_shared {
         record.attrs.mode |= SET_GID;
     }
-    let id = record.attrs.id;
-    let created = LoggedChange::Created(Kind::Dir);
-    let stamp = changelog::record(batch, caller, id, location, created);
-    entries::create_dir(batch, stamp, inode, record)?;
-    let entry = Entry::Dir { inode, id };
-    entries::set(batch, stamp, location, None, Some(&entry))?;
-    Ok(entry)
+    Ok((inode, record))
 }

@@ -100,6 +100,9 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             AdminStep::CopyDocument { kind, document } => {
                 objects::copy_document(batch, caller, path, *kind, document)
             }
+            AdminStep::RestoreHiddenDir { attrs, origin } => {
+                dirs::restore_hidden(batch, caller, path, attrs, *origin)
+            }
             step => attrs::administer(batch, caller, path, step),
         },
         Op::Undelete { path } => remove::undelete(batch, caller, path),

@@ -1,6 +1,6 @@
 //! Pure: removes and undeletes entries. A removal turns the entry into a deletion row, whatever is
 //! below it. The records are purged once that row is due. A file in a versioned tree gets a delete
-//! marker instead.
+//! marker instead, and a directory with such markers is hidden.
 
 use crate::links;
 use crate::ops::access;
@@ -12,9 +12,10 @@ use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::settings;
 use crate::state::trash::StoredDeletion;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::Direction;
 use crate::state::{changelog, entries, junctions, resolve, trash};
 use crate::versioning::chain::VersionChain;
-use crate::versioning::{markers, object_lock, rights, supersede, tree};
+use crate::versioning::{hidden_dirs, markers, object_lock, rights, supersede, tree};
 use dfs_access::{Action, Subject, mode_within};
 use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{DfsPath, Kind, Precondition};
@@ -29,52 +30,46 @@ pub(crate) fn remove(
     precondition: Precondition,
     purge: bool,
 ) -> StepResult<OpOutput> {
-    let location = access::locate(batch, caller, path)?.ok_or(Reason::IsRoot)?;
+    let location = if purge {
+        access::locate_history(batch, caller, path)?
+    } else {
+        access::locate(batch, caller, path)?
+    };
+    let location = location.ok_or(Reason::IsRoot)?;
     let found = resolve::find(batch, location.parent, &location.name)?;
+    if purge && precondition == Precondition::Any {
+        let purged = purge_history(batch, caller, &location, what)?;
+        if let Some(output) = purged.filter(|_| found.is_none()) {
+            return Ok(output);
+        }
+    }
     if let Some(found) = &found {
         access::unlink(batch, caller, &location, &found.entry)?;
         if purge {
             access::purge(batch, caller, &location, &found.entry)?;
         }
-    } else if purge
-        && precondition == Precondition::Any
-        && what != Removal::EmptyDir
-        && let Some(marker) = markers::find_at(batch, &location)?
-    {
-        return purge_marker(batch, caller, &location, marker);
     }
     let keeps_versions = !purge && location.versioned_tree().is_some();
     let found = access::existing(batch, caller, &location, precondition, found)?;
     match (found.entry.kind(), what) {
         (Kind::Dir, Removal::File) => return reject(Reason::IsDir),
-        // The client must remove each file, so that it gets a marker.
-        (Kind::Dir, Removal::Tree) if keeps_versions => match before_rmdir(batch, &found.entry) {
-            Err(OpError::Rejected(why)) if matches!(why.reason, Reason::NotEmpty { .. }) => {
-                return reject(VersioningReason::HasVersions);
-            }
-            checked => checked?,
-        },
-        (Kind::Dir, Removal::Tree) => {
-            let may_remove = access::remove_tree(batch, caller, &location, &found.entry, purge)
-                .and_then(|()| {
-                    tree::ensure_may_remove(
-                        batch,
-                        caller,
-                        path.as_str(),
-                        location.ancestors(),
-                        &found.entry,
-                    )
-                });
-            if let Err(denial) = may_remove {
-                // The client would go on entry by entry, and remove all but the locked files.
-                object_lock::ensure_none_in(batch, caller.wall, &found.entry)?;
-                settings::ensure_may_unlink(batch, caller, &location, &found.entry)?;
-                return Err(denial);
-            }
-            junctions::ensure_no_snapshots(batch, &found.entry)?;
-            junctions::before_change(batch, &found.entry)?;
+        (Kind::Dir, Removal::Tree) if !keeps_versions => {
+            before_tree_removal(batch, caller, &location, &found.entry, purge)?;
         }
-        (Kind::Dir, _) => before_rmdir(batch, &found.entry)?,
+        (Kind::Dir, _) => {
+            match before_rmdir(batch, &location, &found.entry) {
+                // The client must remove each file, so that it gets a marker.
+                Err(OpError::Rejected(why))
+                    if what == Removal::Tree && matches!(why.reason, Reason::NotEmpty { .. }) =>
+                {
+                    return reject(VersioningReason::HasVersions);
+                }
+                checked => checked?,
+            }
+            if hidden_dirs::holds_history(batch, &found.entry)? {
+                return hide(batch, caller, &location, found, purge);
+            }
+        }
         (kind, Removal::EmptyDir) => return reject(Reason::NotDir { kind }),
         _ if keeps_versions => {
             let trash_ms = Effect::KEPT_FOREVER;
@@ -92,6 +87,97 @@ pub(crate) fn remove(
         trash::keep_ms(batch, &location, &found.entry)?
     };
     discard(batch, caller, &location, found, trash_ms)
+}
+
+/// Rejects unless the caller may remove a directory with all below it in one step.
+fn before_tree_removal(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+    purge: bool,
+) -> StepResult<()> {
+    let may_remove = access::remove_tree(batch, caller, location, entry, purge).and_then(|()| {
+        let path = &location.absolute_path();
+        tree::ensure_may_remove(batch, caller, path, location.ancestors(), entry)
+    });
+    if let Err(denial) = may_remove {
+        // The client would go on entry by entry, and remove all but the locked files.
+        object_lock::ensure_none_in(batch, caller.wall, entry)?;
+        settings::ensure_may_unlink(batch, caller, location, entry)?;
+        return Err(denial);
+    }
+    junctions::ensure_no_snapshots(batch, entry)?;
+    junctions::before_change(batch, entry)
+}
+
+/// Removes a directory that has nothing but history below it.
+fn hide(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    found: StoredEntry,
+    purge: bool,
+) -> StepResult<OpOutput> {
+    // Only the purge of a tree erases versions.
+    if purge {
+        return reject(VersioningReason::HasVersions);
+    }
+    settings::ensure_may_unlink(batch, caller, location, &found.entry)?;
+    let trash_ms = Effect::KEPT_FOREVER;
+    let output = found.entry.output(Effect::Removed { trash_ms });
+    hidden_dirs::hide(batch, caller, location, found)?;
+    Ok(output)
+}
+
+/// Erases what was removed from a name before: with `Removal::Tree` its hidden directory, and the versions
+/// behind its marker if the name is free. Returns `None` if it has neither.
+fn purge_history(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    what: Removal,
+) -> StepResult<Option<OpOutput>> {
+    if location.versioned_tree().is_none() || what == Removal::EmptyDir {
+        return Ok(None);
+    }
+    let mut output = None;
+    if what == Removal::Tree
+        && let Some(hidden) = markers::find_dir_at(batch, location)?
+    {
+        output = Some(purge_hidden_dir(batch, caller, location, hidden)?);
+    }
+    if resolve::find(batch, location.parent, &location.name)?.is_none()
+        && let Some(marker) = markers::find_at(batch, location)?
+    {
+        output = Some(purge_marker(batch, caller, location, marker)?);
+    }
+    if output.is_some() {
+        hidden_dirs::discard_emptied(batch, caller, location)?;
+    }
+    Ok(output)
+}
+
+/// Erases all versions below a hidden directory, or none. A client cannot go on entry by entry there.
+fn purge_hidden_dir(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    hidden: StoredDeletion,
+) -> StepResult<OpOutput> {
+    let entry = &hidden.row.entry;
+    access::unlink(batch, caller, location, entry)?;
+    object_lock::ensure_none_in(batch, caller.wall, entry)?;
+    let path = &location.absolute_path();
+    match tree::ensure_may_remove(batch, caller, path, location.ancestors(), entry) {
+        Err(OpError::Rejected(why)) if why.reason == Reason::NotOwnerOfTree => {
+            return reject(VersioningReason::OnlyOwnerErases);
+        }
+        checked => checked?,
+    }
+    let output = entry.output(Effect::Removed { trash_ms: 0 });
+    hidden_dirs::discard(batch, caller, hidden, location.scope(), true)?;
+    Ok(output)
 }
 
 /// Erases all versions of a name that was removed before.
@@ -141,22 +227,31 @@ pub(crate) fn discard(
     Ok(output)
 }
 
-/// Moves an entry whose name a rename has taken to the trash, unless it has other names.
+/// Moves an entry whose name a rename has taken to the trash, unless it has other names or holds history.
+/// What is below it must no longer count for its owners.
 pub(crate) fn discard_replaced(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: &EntryLocation,
     entry: Entry,
 ) -> StepResult<()> {
-    if !links::after_removal(batch, caller, location, &entry)? {
+    if hidden_dirs::holds_history(batch, &entry)? {
+        batch.count_below(Some(&entry), Direction::In)?;
+        hidden_dirs::insert(batch, caller, location, entry)?;
+    } else if !links::after_removal(batch, caller, location, &entry)? {
         let trash_ms = trash::keep_ms(batch, location, &entry)?;
         trash::discard(batch, location, entry, caller.user.author(), trash_ms)?;
     }
     Ok(())
 }
 
-/// Like [`junctions::before_change`], for an entry that may be removed only if nothing is below it.
-pub(crate) fn before_rmdir(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepResult<()> {
+/// Like [`junctions::before_change`], for an entry that may be removed only if nothing is below it,
+/// apart from history for which it can be hidden.
+pub(crate) fn before_rmdir(
+    batch: &mut WriteBatch<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+) -> StepResult<()> {
     junctions::before_change(batch, entry)?;
     match *entry {
         Entry::File { .. } => Ok(()),
@@ -164,14 +259,16 @@ pub(crate) fn before_rmdir(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepRes
             junctions::ensure_no_snapshots(batch, entry)?;
             junctions::require_empty(batch, shard)
         }
-        Entry::Dir { inode, .. } => match (
-            batch.dir(inode)?.stats.entries,
-            tree::stats(batch, inode)?.markers,
-        ) {
-            (0, 0) => Ok(()),
-            (0, _) => reject(VersioningReason::HasVersions),
-            (entries, _) => reject(Reason::NotEmpty { entries }),
-        },
+        Entry::Dir { inode, .. } => {
+            let dir = batch.dir(inode)?;
+            let can_hide =
+                location.versioned_tree().is_some() && !hidden_dirs::governs_history(dir);
+            match dir.stats.entries {
+                0 if can_hide || dir.version_stats().markers == 0 => Ok(()),
+                0 => reject(VersioningReason::CannotHide),
+                entries => reject(Reason::NotEmpty { entries }),
+            }
+        }
     }
 }
 
@@ -181,20 +278,31 @@ pub(crate) fn undelete(
     caller: &Caller<'_>,
     path: &DfsPath,
 ) -> StepResult<OpOutput> {
-    let location = access::target(batch, caller, path)?;
+    let location = access::target_in_history(batch, caller, path)?;
     let taken = resolve::find(batch, location.parent, &location.name)?;
     let taken = taken.as_ref().map(|found| &found.entry);
     access::precondition(batch, caller, &location, Precondition::Absent, taken)?;
     access::create(batch, caller, &location, Kind::File)?;
-    if let Some(output) = erase_markers(batch, caller, &location)? {
+    hidden_dirs::reveal_ancestors(batch, caller, &location)?;
+    let hidden = markers::find_dir_at(batch, &location)?;
+    let marker = markers::find_at(batch, &location)?;
+    let removed_at = |found: &Option<StoredDeletion>| found.as_ref().map(|it| it.row.at);
+    if removed_at(&marker) >= removed_at(&hidden)
+        && let Some(output) = erase_markers(batch, caller, &location)?
+    {
         return Ok(output);
+    }
+    if let Some(hidden) = hidden {
+        access::create(batch, caller, &location, Kind::Dir)?;
+        hidden_dirs::reveal(batch, caller, &location, &hidden)?;
+        return Ok(hidden.row.entry.output(Effect::Changed));
     }
     let found = access::deletion_to_restore(batch, caller, &location)?;
     let entry = &found.row.entry;
     if entry.kind() == Kind::Dir {
         access::create(batch, caller, &location, Kind::Dir)?;
     }
-    if entry.file().is_some() && markers::find_at(batch, &location)?.is_some() {
+    if entry.file().is_some() && marker.is_some() {
         return reject(VersioningReason::NameHasVersions);
     }
     junctions::before_change(batch, entry)?;

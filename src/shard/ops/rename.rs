@@ -16,6 +16,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::usage::Direction;
 use crate::state::{entries, junctions};
 use crate::versioning::renames::RenameCheck;
+use crate::versioning::takeover;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, OverwriteRule, Precondition, Replacement};
 use dfs_proto::{Effect, OpOutput};
@@ -129,6 +130,7 @@ fn move_entry(
         Some(other) if replace == Replacement::Exchange => {
             link(batch, stamp, &source, None, &other.entry)?;
             links::after_rename(batch, caller, &source, &other.entry)?;
+            takeover::after_rename(batch, caller, &source)?;
         }
         Some(replaced) => {
             // A directory without entries may have uploads.
@@ -136,6 +138,7 @@ fn move_entry(
             remove::discard_replaced(batch, caller, &target, replaced.entry)?;
         }
     }
+    takeover::after_rename(batch, caller, &target).map_err(OpError::at_target)?;
     Ok(links::after_rename(batch, caller, &target, &moved.entry)?)
 }
 
@@ -292,7 +295,7 @@ fn validate_replacement(
     access::unlink(batch, caller, target, replaced)?;
     settings::ensure_may_unlink(batch, caller, target, replaced)?;
     match (moved, replaced.kind()) {
-        (Kind::Dir, Kind::Dir) => before_rmdir(batch, replaced),
+        (Kind::Dir, Kind::Dir) => before_rmdir(batch, target, replaced),
         (Kind::Dir, kind) => reject(Reason::NotDir { kind }),
         (_, Kind::Dir) => reject(Reason::IsDir),
         _ => Ok(()),

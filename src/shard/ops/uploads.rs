@@ -43,7 +43,7 @@ pub(crate) fn reserve(
     id: UploadId,
     precondition: Precondition,
 ) -> StepResult<OpOutput> {
-    let location = access::target(batch, caller, path)?;
+    let location = access::target_in_history(batch, caller, path)?;
     // An administrator restores versions behind a marker, even if a directory has their name.
     let is_behind_marker = match precondition {
         Precondition::Matches(etag) if caller.user.admin => markers::find_at(batch, &location)?
@@ -53,6 +53,10 @@ pub(crate) fn reserve(
     if is_behind_marker {
         writable::continue_upload(batch, caller, &location)?;
     } else {
+        if location.is_hidden() {
+            // This reports the first directory that is missing.
+            access::target(batch, caller, path)?;
+        }
         let request = WriteRequest::reservation(precondition, false);
         writable::find(batch, caller, &location, request)?;
     }
@@ -107,7 +111,7 @@ pub(crate) fn stage(
     offset: u64,
     extents: &[Extent],
 ) -> StepResult<OpOutput> {
-    let location = access::target_entry(batch, caller, &upload.entry)?;
+    let location = access::entry_to_restore(batch, caller, &upload.entry)?;
     let stored = find(batch, caller, &location, upload.id)?.ok_or(Reason::NoSuchUpload)?;
     writable::continue_upload(batch, caller, &location)?;
     let mut records = ContentWriter::default();
@@ -147,7 +151,7 @@ pub(crate) fn abort(
     caller: &Caller<'_>,
     upload: &UploadRef,
 ) -> StepResult<OpOutput> {
-    let location = resolve::target_entry(batch, &upload.entry)?;
+    let location = resolve::entry_in_history(batch, &upload.entry)?;
     let own = Subject::Upload(caller.user.uid);
     let details = Details::default();
     let verdict = permission::verdict(batch, caller, Action::AbortUpload, &location, own, details)?;

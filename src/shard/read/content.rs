@@ -266,7 +266,11 @@ impl UserView<'_> {
         path: &DfsPath,
         with_markers: bool,
     ) -> Result<(Walk, Result<VersionChain, Reason>)> {
-        let (walk, found) = self.walk(path)?;
+        let (walk, found) = if with_markers {
+            self.walk_history(path, false)?
+        } else {
+            self.walk(path)?
+        };
         let why = match found {
             Ok(LookupResult::File {
                 inode,

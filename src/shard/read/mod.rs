@@ -6,6 +6,7 @@
 //! - `records`: the header and other single records.
 //! - `decisions`: the access decisions about one path, and their cost; `explain`: reports them.
 //! - `paths`: path lookup and `stat`, as methods of [`UserView`]; `walks`: what reads share of that.
+//! - `history`: path lookup through hidden directories.
 //! - `unchecked`: the same reads for the node itself.
 //! - `trace`: checks the permissions of what a client names by id, wherever it is by now.
 //! - `locate`: finds an entry by its id and a path that it once had.
@@ -25,6 +26,7 @@ mod bucket;
 mod content;
 pub(crate) mod decisions;
 mod explain;
+mod history;
 mod listing;
 mod locate;
 mod metered;

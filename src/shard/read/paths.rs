@@ -182,6 +182,7 @@ impl<'a> UserView<'a> {
             if walk.parent.is_none() {
                 enter(view, Rc::make_mut(&mut walk.ancestors), at)?;
                 walk.parent = Some(at);
+                walk.reached = at;
                 walks.note(path, last - walk.ancestors.count, &walk);
             }
             if walk.ancestors.count == last {
@@ -215,6 +216,7 @@ impl<'a> UserView<'a> {
         Ok(Walk {
             ancestors: Rc::new(ancestors_of_root(link.as_ref())),
             parent: None,
+            reached: root_inode(view)?,
             has_intents,
             is_locked: false,
         })
@@ -316,7 +318,17 @@ impl<'a> UserView<'a> {
         action: Action,
         details: Details<'_>,
     ) -> Result<ListedDir> {
-        let (walk, found) = self.walk(path)?;
+        self.dir_after(path, self.walk(path)?, action, details)
+    }
+
+    /// Like [`dir_for`](Self::dir_for), after a walk to the path.
+    pub(super) fn dir_after(
+        &self,
+        path: &DfsPath,
+        (walk, found): (Walk, Found),
+        action: Action,
+        details: Details<'_>,
+    ) -> Result<ListedDir> {
         let access = self.after(path, &walk).with(details);
         let why = match found {
             Ok(LookupResult::Dir { inode, record }) => {
@@ -348,7 +360,7 @@ impl<'a> UserView<'a> {
 
 /// Continues a walk into a directory. Each component of every path costs this, so it decodes only the
 /// start of the [`DirRecord`].
-fn enter(view: &dyn KeyspaceRead, ancestors: &mut Ancestors, dir: Inode) -> Result<()> {
+pub(super) fn enter(view: &dyn KeyspaceRead, ancestors: &mut Ancestors, dir: Inode) -> Result<()> {
     type Start<'a> = (Inode, Option<&'a str>, Attrs, DirOrigin, SettingsStart);
     let raw = view.get(&keys::dir(dir))?;
     let raw = raw.ok_or_else(|| corrupt_record(format!("directory {dir} has no record")))?;

@@ -71,9 +71,9 @@ pub fn settings_at(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Settings> 
 pub fn settings_in(view: &dyn KeyspaceRead, dir: Inode) -> Result<Settings> {
     let mut batch = WriteBatch::new(view)?;
     if resolve::is_own(&mut batch, dir)?
-        && let Some(dir) = resolve::live_dir(&mut batch, dir)?
+        && let Ok(steps) = resolve::history_steps_to(&mut batch, dir)?
     {
-        return Ok(dir.policy.settings());
+        return Ok(resolve::walk_down(&mut batch, steps)?.policy.settings());
     }
     Ok(resolve::root_dir(&mut batch)?.policy.settings())
 }

@@ -14,6 +14,8 @@ pub(crate) struct Walk {
     pub ancestors: Rc<Ancestors>,
     /// The directory for the path's last name; `None`: it is missing, or the path is the shard's root.
     pub parent: Option<Inode>,
+    /// The last directory that it has entered, or the shard's root.
+    pub reached: Inode,
     pub has_intents: bool,
     /// It has passed an intent on a name that the user may not look up.
     pub is_locked: bool,

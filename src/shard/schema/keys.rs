@@ -13,7 +13,7 @@
 //! | 07 | references | chunk hash, redundancy 2 bytes, page u64 | `Reference` | the page |
 //! | 08 | uploads | directory u64, name, 00, upload id | `Upload` | its directory |
 //! | 09 | trash | directory u64, name, 00, inverted sequence u64 | `Deleted` | its directory |
-//! | 09 | [marker rows](crate::schema::versioning) | directory u64, name, 00, 0u64 | `Deleted` | its directory |
+//! | 09 | [marker rows](crate::schema::versioning) | directory u64, name, 00, 0u64; for a hidden directory 1u64 | `Deleted` | its directory |
 //! | 0a | released | shard's root u64, shard time u64, number u64 | `Released` | the shard's root |
 //! | 0b | history | directory u64, name, 00, sequence u64 | `Entry`, or empty | its directory |
 //! | 0b | history | directory u64, 00, sequence u64 | `DirRecord` | its directory |

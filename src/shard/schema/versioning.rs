@@ -2,26 +2,58 @@
 //!
 //! A name whose latest version is a delete marker has no entry, but a *marker row*: a row of the
 //! trash that is never due. So lookups and listings never meet a marker.
+//! A *hidden directory*, which was removed with markers below it, has such a row under a key of its own.
 
 use crate::schema::keys;
-use crate::schema::records::{Deleted, DirRecord, Entry};
+use crate::schema::records::{Deleted, DirRecord, Entry, decode};
 use bytes::Bytes;
+use dfs_core::error::Result;
 use dfs_core::types::{Extension, FileInfo, Inode, Kind, Name, ShardTime, Usage};
+use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 
 /// The sequence number in the key of a marker row, which no deletion reaches.
 pub(crate) const MARKER_SEQUENCE: u64 = u64::MAX;
+/// The same for the marker row of a hidden directory.
+pub(crate) const HIDDEN_DIR_SEQUENCE: u64 = u64::MAX - 1;
 /// The due time of a marker row.
 pub(crate) const NEVER: ShardTime = ShardTime(u64::MAX);
+/// The latest due time of what a user has moved to the trash.
+pub(crate) const DUE_MAX: ShardTime = ShardTime(u64::MAX - 1);
 
 /// Returns the key of a name's marker row. It precedes the deletions of that name.
 pub(crate) fn marker_key(dir: Inode, name: &Name) -> Bytes {
     keys::deleted(dir, name, MARKER_SEQUENCE)
 }
 
-/// Returns whether a key is that of a marker row.
+/// Returns the key of a hidden directory's marker row. It follows that of the file with its name.
+pub(crate) fn hidden_dir_key(dir: Inode, name: &Name) -> Bytes {
+    keys::deleted(dir, name, HIDDEN_DIR_SEQUENCE)
+}
+
+/// Returns the entry of the hidden directory with a name.
+pub(crate) fn hidden_dir(
+    view: &dyn KeyspaceRead,
+    dir: Inode,
+    name: &Name,
+) -> Result<Option<Entry>> {
+    let raw = view.get(&hidden_dir_key(dir, name))?;
+    raw.map(|raw| Ok(decode::<Deleted>(&raw)?.entry))
+        .transpose()
+}
+
+/// Returns the sequence number of the marker row for an entry; `None` if it cannot have one.
+pub(crate) fn marker_sequence(entry: &Entry) -> Option<u64> {
+    match entry {
+        Entry::Dir { .. } => Some(HIDDEN_DIR_SEQUENCE),
+        _ => (entry.kind() == Kind::DeleteMarker).then_some(MARKER_SEQUENCE),
+    }
+}
+
+/// Returns whether a key is that of a marker row, of a file or a hidden directory.
 pub(crate) fn is_marker_key(key: &[u8]) -> bool {
-    key.starts_with(&[keys::DELETED]) && key.ends_with(&(!MARKER_SEQUENCE).to_be_bytes())
+    let inverted = key.last_chunk().copied().map(u64::from_be_bytes);
+    key.starts_with(&[keys::DELETED]) && inverted.is_some_and(|it| !it >= HIDDEN_DIR_SEQUENCE)
 }
 
 /// Returns whether a key is that of a row which counts in `Header::deletions`.
@@ -45,9 +77,10 @@ pub(crate) fn is_locked_at(file: &FileInfo, time: ShardTime) -> bool {
 }
 
 impl Deleted {
-    /// Returns whether this is a marker row.
+    /// Returns whether this is a marker row, of a file or a hidden directory.
     pub fn is_marker(&self) -> bool {
-        self.due == NEVER && self.entry.kind() == Kind::DeleteMarker
+        // A staged tree is not due either while a transaction holds it.
+        self.due == NEVER && !self.is_hidden() && marker_sequence(&self.entry).is_some()
     }
 }
 
@@ -55,7 +88,7 @@ impl Deleted {
 /// record's own hash, and clients never get it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionStats {
-    /// Marker rows.
+    /// Marker rows, including those of hidden directories.
     pub markers: u64,
     /// Entries and marker rows that have `VersionHistory::may_be_locked`.
     pub locked: u64,

@@ -67,11 +67,18 @@ impl DirDelta {
         delta
     }
 
-    /// Returns what a row of the trash adds to its directory, given the checksum of what it holds.
-    pub fn of_deletion(row: &Deleted, checksum: u64) -> DirDelta {
-        let mut delta = DirDelta::checksum(checksum);
+    /// Returns what a row of the trash adds to its directory, given what its entry would add.
+    pub fn of_deletion(row: &Deleted, entry: DirDelta) -> DirDelta {
+        let mut delta = DirDelta::checksum(entry.checksum);
         if row.is_marker() {
-            delta.versions = VersionStats::of(&row.entry);
+            delta.versions = entry.versions;
+        }
+        if row.is_marker() && row.entry.kind() == Kind::Dir {
+            // All below a hidden directory goes on counting, and quotas also count the directory.
+            delta.stats.uploads = entry.stats.uploads;
+            delta.stats.leases = entry.stats.leases;
+            delta.versions.markers = entry.versions.markers.wrapping_add(1);
+            delta.versions.unlisted = entry.usage();
         }
         delta
     }

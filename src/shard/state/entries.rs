@@ -8,6 +8,7 @@ use crate::state::caller::Caller;
 use crate::state::changelog::Stamp;
 use crate::state::dir_delta::{DirDelta, newest_of};
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::usage::{Direction, Scope};
 use crate::state::{attrs, checksum};
@@ -129,6 +130,27 @@ pub(crate) fn create_dir(
     batch.apply_delta(inode, DirDelta::checksum(hash))
 }
 
+/// Like [`create_dir`], under the inode of a hidden directory that has lost its row. All below it stays.
+pub(crate) fn recreate_dir(
+    batch: &mut WriteBatch<'_>,
+    stamp: Stamp,
+    inode: Inode,
+    mut record: DirRecord,
+) -> Result<()> {
+    let old = batch.dir(inode)?.clone();
+    record.newest = newest_of(old.newest, newest(stamp, record.attrs.mtime));
+    record.reach = old.reach;
+    record.attrs.extensions.set_or_remove(&old.subtree_fields());
+    record.attrs.extensions.set_or_remove(&old.version_stats());
+    record.stats = old.stats;
+    record.checksum = old.checksum;
+    if let Some(xattrs) = old.attrs.xattrs {
+        retained::give_up_xattrs(batch, xattrs)?;
+    }
+    let hash = batch.set_dir(inode, Some(record))?;
+    batch.apply_delta(inode, DirDelta::checksum(hash))
+}
+
 /// Replaces the record of a directory that has a path, after its attributes or policy were changed.
 /// Raises its version, and that of its parent, whose listing shows those attributes.
 pub(crate) fn update_dir(
@@ -242,7 +264,7 @@ pub(crate) fn note_reach(
 
 /// If the entry is a directory, makes its record name this parent and name. The directory must not
 /// count in any other.
-pub(super) fn reparent(
+pub(crate) fn reparent(
     batch: &mut WriteBatch<'_>,
     entry: &Entry,
     parent: Inode,

@@ -51,7 +51,7 @@ pub(crate) fn require_empty(batch: &mut WriteBatch<'_>, shard: GroupId) -> StepR
     match batch.reattachment_log.not_empty.get(&shard) {
         None => {}
         Some(Blocker::Entries(0) | Blocker::LockedVersions) => {
-            return reject(VersioningReason::HasVersions);
+            return reject(VersioningReason::CannotHide);
         }
         Some(&Blocker::Entries(entries)) => return reject(Reason::NotEmpty { entries }),
         Some(Blocker::DefaultRetention) => return reject(VersioningReason::DefaultsConflict),

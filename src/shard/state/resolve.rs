@@ -7,6 +7,7 @@ use crate::schema::keys;
 use crate::schema::quotas::{self, DirQuota};
 use crate::schema::records::{Entry, ParentLink, decode, encode};
 use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreachable_dir};
+use crate::schema::versioning::hidden_dir;
 use crate::state::intents::ensure_no_intent;
 use crate::state::write_batch::meter::{DIR_COST, READ_COST};
 use crate::state::write_batch::usage::Scope;
@@ -92,6 +93,22 @@ impl EntryLocation {
     /// Returns where its rows count.
     pub fn scope(&self) -> Scope<'_> {
         Scope::Live(self.quotas())
+    }
+
+    /// Returns whether the name was in a hidden directory when it was resolved.
+    pub fn is_hidden(&self) -> bool {
+        self.dir.is_hidden
+    }
+
+    /// Like [`enter`](Self::enter), for the hidden directory at this location.
+    pub fn enter_hidden(
+        self,
+        batch: &mut WriteBatch<'_>,
+        inode: Inode,
+    ) -> Result<Arc<ResolvedDir>> {
+        let mut dir = self.enter(batch, inode)?;
+        Arc::make_mut(&mut dir).is_hidden = true;
+        Ok(dir)
     }
 
     /// Continues the walk into `inode`, the directory at this location.
@@ -210,14 +227,33 @@ pub(crate) fn target_entry(
     batch: &mut WriteBatch<'_>,
     entry: &EntryRef,
 ) -> StepResult<EntryLocation> {
+    let location = entry_in_history(batch, entry)?;
+    if location.is_hidden() {
+        return reject(Reason::DirRemoved);
+    }
+    Ok(location)
+}
+
+/// Like [`target_entry`], but the directory may be hidden.
+pub(crate) fn entry_in_history(
+    batch: &mut WriteBatch<'_>,
+    entry: &EntryRef,
+) -> StepResult<EntryLocation> {
     if !is_own(batch, entry.dir)? {
         return reject(Reason::WrongShard);
     }
-    let steps = steps_to(batch, entry.dir)?.map_err(|_| Reason::DirRemoved)?;
+    let (steps, is_hidden) = match steps_to(batch, entry.dir)? {
+        Ok(steps) => (Ok(steps), false),
+        Err(_) => (history_steps_to(batch, entry.dir)?, true),
+    };
+    let steps = steps.map_err(|_| Reason::DirRemoved)?;
     let mut dir = root_dir(batch)?;
     for (name, inode) in steps {
         ensure_no_intent(batch, dir.inode, &name)?;
         dir = EntryLocation::new(dir, name).enter(batch, inode)?;
+    }
+    if is_hidden {
+        Arc::make_mut(&mut dir).is_hidden = true;
     }
     batch.ensure_owns(dir.inode, &entry.name)?;
     ensure_no_intent(batch, dir.inode, &entry.name)?;
@@ -234,14 +270,17 @@ pub(crate) fn target_entry(
 /// Resolves one of the shard's own directories, ignoring intents. Returns `None` if it or an
 /// ancestor was removed.
 pub(crate) fn live_dir(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Option<Arc<ResolvedDir>>> {
-    let Ok(steps) = steps_to(batch, dir)? else {
-        return Ok(None);
-    };
+    let steps = steps_to(batch, dir)?.ok();
+    steps.map(|steps| walk_down(batch, steps)).transpose()
+}
+
+/// Resolves the directory at the end of these steps.
+pub(crate) fn walk_down(batch: &mut WriteBatch<'_>, steps: Steps) -> Result<Arc<ResolvedDir>> {
     let mut dir = root_dir(batch)?;
     for (name, inode) in steps {
         dir = EntryLocation::new(dir, name).enter(batch, inode)?;
     }
-    Ok(Some(dir))
+    Ok(dir)
 }
 
 /// Walks to the directory that holds the last component of a path other than `/`. For an ancestor
@@ -302,6 +341,7 @@ pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
     Ok(Arc::new(ResolvedDir {
         inode,
         prefix,
+        is_hidden: false,
         versioned,
         quotas: quotas::of_root(link.as_ref(), inode, record.settings.quota),
         path: String::new(),
@@ -371,7 +411,7 @@ fn leads_to_root(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<bool> {
 /// Returns the nearest directory at or above one of the shard's own that is in the trash. Recursive
 /// stats stop there.
 pub(crate) fn removed_ancestor(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Option<Inode>> {
-    Ok(steps_to(batch, dir)?.err())
+    Ok(history_steps_to(batch, dir)?.err())
 }
 
 /// Returns where the rows of one of the shard's own directories count, for a change that no quota
@@ -386,6 +426,22 @@ pub(crate) type Steps = Vec<(Name, Inode)>;
 /// Returns the way to one of the shard's own directories, or else the nearest directory on it that
 /// its parent's entry no longer refers to.
 pub(crate) fn steps_to(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Result<Steps, Inode>> {
+    walk_up(batch, dir, false)
+}
+
+/// Like [`steps_to`], but also passes hidden directories.
+pub(crate) fn history_steps_to(
+    batch: &mut WriteBatch<'_>,
+    dir: Inode,
+) -> Result<Result<Steps, Inode>> {
+    walk_up(batch, dir, true)
+}
+
+fn walk_up(
+    batch: &mut WriteBatch<'_>,
+    dir: Inode,
+    passes_hidden: bool,
+) -> Result<Result<Steps, Inode>> {
     let root = batch.header().root;
     let mut steps = Vec::new();
     let mut at = dir;
@@ -394,10 +450,13 @@ pub(crate) fn steps_to(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Result<
         let parent = record.parent;
         let name = record.name.clone();
         let name = name.ok_or_else(|| corrupt_record(format!("directory {at} has no name")))?;
-        match find(batch, parent, &name)?.map(|found| found.entry) {
-            Some(Entry::Dir { inode, .. }) if inode == at => steps.push((name, at)),
-            _ => return Ok(Err(at)),
+        let is_linked = |entry| matches!(entry, Some(Entry::Dir { inode, .. }) if inode == at);
+        if !(is_linked(find(batch, parent, &name)?.map(|found| found.entry))
+            || passes_hidden && is_linked(hidden_dir(batch, parent, &name)?))
+        {
+            return Ok(Err(at));
         }
+        steps.push((name, at));
         if steps.len() > WALK_MAX {
             return Err(unreachable_dir(dir));
         }

@@ -3,6 +3,7 @@
 
 use crate::schema::keys;
 use crate::schema::records::{Deleted, Entry, decode, encode};
+use crate::schema::versioning::DUE_MAX;
 use crate::state::dir_delta::DirDelta;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
@@ -58,7 +59,7 @@ pub(crate) fn discard(
     let row = Deleted {
         entry,
         at,
-        due: at.plus_ms(keep_ms),
+        due: at.plus_ms(keep_ms).min(DUE_MAX),
         user: Some(user),
     };
     batch.raise_trash_due(location.parent, row.due)?;

@@ -11,7 +11,9 @@ use crate::schema::payload::{ExportedDir, ExportedRanges, ExportedVersion, Recor
 use crate::schema::records::{Deleted, Entry, OldVersion, Page, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Stage, TxnOutput};
-use crate::schema::versioning::{MARKER_SEQUENCE, NEVER, marker_key};
+use crate::schema::versioning::{
+    DUE_MAX, HIDDEN_DIR_SEQUENCE, NEVER, is_marker_key, marker_sequence,
+};
 use crate::state::content::{blobs, pages};
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::ensure_attached;
@@ -288,8 +290,8 @@ impl Importer<'_> {
         hidden_ancestor(batch, dir)?;
         let key = match link.deletion {
             None => keys::entry(dir, &name),
-            Some(deletion) if (deletion.sequence, deletion.due) == (MARKER_SEQUENCE, NEVER) => {
-                marker_key(dir, &name)
+            Some(deletion) if deletion.sequence >= HIDDEN_DIR_SEQUENCE && deletion.due == NEVER => {
+                keys::deleted(dir, &name, deletion.sequence)
             }
             Some(deletion) if deletion.sequence > NUMBER_MAX => {
                 return reject(MALFORMED);
@@ -310,10 +312,10 @@ impl Importer<'_> {
         if batch.get(&slot.key)?.is_some() {
             return reject(Reason::PreparationOutdated);
         }
-        let is_marker = link
-            .deletion
-            .is_some_and(|it| it.sequence == MARKER_SEQUENCE);
-        if is_marker != (entry.kind() == Kind::DeleteMarker) {
+        let is_marker = is_marker_key(&slot.key);
+        let sequence = link.deletion.map(|it| it.sequence);
+        if (is_marker || entry.kind() == Kind::DeleteMarker) && sequence != marker_sequence(&entry)
+        {
             return reject(MALFORMED);
         }
         entries::note_reach(batch, slot.dir, &slot.name, &entry)?;
@@ -327,7 +329,7 @@ impl Importer<'_> {
                     due: NEVER,
                     user: Some(deletion.user),
                 };
-                delta = DirDelta::of_deletion(&row, 0);
+                delta = DirDelta::of_deletion(&row, delta);
                 encode(&row)
             }
             Some(deletion) => {
@@ -336,7 +338,7 @@ impl Importer<'_> {
                 // Later deletions of the name must be newer.
                 header.next_deletion = header.next_deletion.max(deletion.sequence + 1);
                 delta = DirDelta::checksum(delta.checksum);
-                let due = self.local_time(batch, deletion.due);
+                let due = self.local_time(batch, deletion.due).min(DUE_MAX);
                 batch.raise_trash_due(slot.dir, due)?;
                 encode(&Deleted {
                     entry,

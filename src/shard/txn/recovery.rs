@@ -32,7 +32,7 @@ use crate::state::{changelog, checksum, entries, junctions, leases};
 use crate::transfer::staging::{self, STAGING_TTL_MS};
 use crate::txn::survey::{is_export, own_link};
 use crate::txn::{freeze, prepare, range_rows};
-use crate::versioning::tree;
+use crate::versioning::{markers, tree};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
@@ -327,7 +327,8 @@ fn place(
     let dir = lost_and_found(batch, caller)?;
     for name in names_like(name) {
         ensure_no_intent(batch, dir.inode, &name)?;
-        if resolve::find(batch, dir.inode, &name)?.is_none() {
+        let hidden = markers::find_dir(batch, dir.inode, &name)?;
+        if hidden.is_none() && resolve::find(batch, dir.inode, &name)?.is_none() {
             let location = EntryLocation::new(dir, name);
             let created = LoggedChange::Created(entry.kind());
             let stamp = changelog::record(batch, caller, entry.id(), &location, created);
@@ -360,6 +361,7 @@ fn lost_and_found(batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult
         let inode = match resolve::find(batch, root.inode, &location.name)?.map(|it| it.entry) {
             Some(Entry::Dir { inode, .. }) => inode,
             Some(Entry::File { .. } | Entry::Junction { .. }) => continue,
+            None if markers::find_dir_at(batch, &location)?.is_some() => continue,
             None => create_private_dir(batch, caller, &location)?,
         };
         return Ok(location.enter(batch, inode)?);

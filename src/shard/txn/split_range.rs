@@ -228,8 +228,7 @@ fn count(batch: &WriteBatch<'_>, names: &NameRange) -> StepResult<DirDelta> {
                         totals = totals.plus(subtree(&entry)?);
                     }
                     DirRow::Deleted(row) => {
-                        totals =
-                            totals.plus(DirDelta::of_deletion(&row, subtree(&row.entry)?.checksum));
+                        totals = totals.plus(DirDelta::of_deletion(&row, subtree(&row.entry)?));
                     }
                     DirRow::Upload(row) => totals = totals.plus(DirDelta::of_upload(&row)),
                 }

@@ -10,7 +10,7 @@ use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::trash::StoredDeletion;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, checksum, entries, leases, resolve, versions};
-use crate::versioning::markers;
+use crate::versioning::{hidden_dirs, markers};
 use dfs_access::mode_within;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{BlobId, FileInfo, FileVersion, Inode, Kind, VersionHistory, VersionId};
@@ -309,6 +309,7 @@ impl ChainRow {
         if resolve::find(batch, location.parent, &location.name)?.is_some() {
             return reject(Reason::DirExists);
         }
+        hidden_dirs::reveal_ancestors(batch, caller, location)?;
         let stamp = changelog::record(batch, caller, id, location, LoggedChange::Created(kind));
         Ok(entries::set(
             batch,

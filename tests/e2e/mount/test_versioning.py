@@ -106,8 +106,44 @@ def test_only_files_cross_the_boundary(cluster, remote, a):
     sh("mv d v/", cwd=a)
     os.rename(a / "v/d/g", a / "g")
     assert os.listdir(a / "v/d") == []
-    assert errno_of(os.rmdir, a / "v/d") == "ENOTEMPTY"
+    os.rmdir(a / "v/d")
     assert history(cluster, f"{remote}/v/d/g") == [(a / "g").read_bytes()] == [b"y\n"]
+
+
+def test_rmdir_hides_a_directory_of_markers(cluster, remote, versioned, a, b):
+    sh("mkdir -p d/e; echo 1 >d/e/f", cwd=a)
+    old = (b / "d").stat().st_ino
+    sh("rm -r d", cwd=a)
+    assert (os.listdir(b), b.stat().st_nlink) == ([], a.stat().st_nlink)
+    assert errno_of(os.stat, a / "d") == "ENOENT"
+    sh("ln -s x d; rm d; echo file >d; rm d; mkdir -m 700 d", cwd=b)
+    new = (b / "d").stat()
+    assert (new.st_ino != old, new.st_mode & 0o777, os.listdir(a / "d")) == (True, 0o700, [])
+    sh("mkdir -p other/e same/e; echo g >other/e/g; echo 2 >same/e/f", cwd=a)
+    os.rename(a / "other", a / "d")
+    sh("rm -r d", cwd=a)
+    assert errno_of(os.rename, a / "same", a / "d") == "EXDEV"
+    sh("mv same d", cwd=a)
+    assert (os.listdir(b), history(cluster, f"{remote}/d/e/f")) == (["d"], [b"1\n", b"2\n"])
+    assert history(cluster, f"{remote}/d/e/g") == [b"g\n"]
+
+
+@pytest.mark.seconds(300)
+def test_git_rebases_and_turns_a_directory_into_a_file(cluster, remote, versioned, a, b):
+    script = """
+        git init -q --template= -b main repo; cd repo
+        git config user.name n; git config user.email n@example.org
+        mkdir -p d/e; echo 1 >d/e/f; git add .; git commit -qm directory
+        git checkout -qb topic; git rm -qr d; echo file >d; git add .; git commit -qm file
+        for name in one two; do
+            git checkout -q main; test -f d/e/f; echo $name >$name; git add .; git commit -qm $name
+            git checkout -q topic; test -f d; git rebase -q main; test ! -e .git/rebase-merge
+        done
+    """
+    sh(script, cwd=a)
+    shown = sh("git fsck --no-dangling; git status -s; git log --format=%s; cat d", cwd=b / "repo")
+    assert shown.split() == ["file", "two", "one", "directory", "file"]
+    assert set(history(cluster, f"{remote}/repo/d/e/f")) == {b"1\n"}
 
 
 def test_an_open_file_outlives_its_name(cluster, remote, versioned, a, b):

@@ -203,11 +203,14 @@ def test_errors_name_the_lock_and_the_way_out(cluster):
     for verb in ["set --for 1d", "set --for 1d --dry-run", "get", "hold"]:
         for path in ["/t", "/t/d"]:
             assert "--retain-for" in stderr_of(cluster, f"retention {verb} {path}", 4)
-    run(cluster, "rm -r /t/d")
+    run(cluster, "rm /t/d/f")
     assert b"version 2: a delete marker" in cluster.dfs("retention", "get", "/t/d/f").stdout
     assert "undelete -r" in stderr_of(cluster, "undelete /t/d", 4)
-    for command in ["rm -r /t", "rm -r --purge /t/d", "mv /t /u"]:
-        assert "/t/d/f: version 1 is retained until" in stderr_of(cluster, command, 5)
+    for is_hidden in (False, True):
+        if is_hidden:
+            run(cluster, "rmdir /t/d")
+        for command in ["rm -r /t", "rm -r --purge /t/d", "rm -r --purge --dry-run /t/d", "mv /t /u"]:
+            assert "/t/d/f: version 1 is retained until" in stderr_of(cluster, command, 5)
 
 
 def test_settings_that_are_permanent_unused_or_for_tests_are_pointed_out(cluster):

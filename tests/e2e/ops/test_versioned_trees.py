@@ -119,14 +119,12 @@ def test_rm_r_leaves_markers_and_undelete_r_erases_them(cluster, v):
     put(cluster, f"{v}/d/e/f")
     cluster.dfs("mkdir", "-p", f"{v}/d/empty/too")
     before = names(cluster, v)
-    for _ in range(2):
-        assert b"stay" in cluster.dfs("rm", "-r", f"{v}/d").stderr
-        assert names(cluster, v) == ["d", "d/e"]
-    assert b"delete markers" in cluster.dfs("rmdir", f"{v}/d/e", status=None).stderr
+    assert cluster.dfs("rm", "-r", f"{v}/d").stderr == b""
+    assert names(cluster, v) == []
     cluster.dfs("undelete", "-r", f"{v}/d")
     assert names(cluster, v) == before
-    for _ in range(2):
-        assert cluster.api("DELETE", f"/v1/dirs{v}/d/e?recursive=true").status == 200
+    for status in (200, 404):
+        assert cluster.api("DELETE", f"/v1/dirs{v}/d/e?recursive=true").status == status
     assert kinds(cluster, f"{v}/d/e/f") == ["file", "delete_marker"]
 
 
@@ -157,21 +155,22 @@ def test_more_markers_than_a_page_in_a_child_shard(cluster, v, tmp_path):
     cluster.dfs("sync", tmp_path, f"dfs:{v}/d")
     cluster.dfs("shard", "split", f"{v}/d/e")
     cluster.dfs("rm", "-r", f"{v}/d")
-    assert names(cluster, v) == ["d", "d/e"]
+    assert names(cluster, v) == []
     cluster.dfs("df")
     cluster.dfs("fsck")
     cluster.dfs("undelete", "-r", v)
     assert len(names(cluster, f"{v}/d/e")) == 4200
 
 
-def test_sync_leaves_directories_with_markers(cluster, v, tmp_path):
+def test_sync_leaves_only_a_directory_that_cannot_be_hidden(cluster, v, tmp_path):
     sync = ["sync", "--delete", tmp_path, f"dfs:{v}"]
-    sh("mkdir -p d/e; touch d/e/f k", cwd=tmp_path)
+    sh("mkdir -p d/e g h; touch d/e/f g/f h/f k", cwd=tmp_path)
     cluster.dfs(*sync)
-    sh("rm -r d k; mkdir k", cwd=tmp_path)
-    assert cluster.json(*sync)["deleted"] == 2
-    assert names(cluster, v) == ["d", "d/e", "k"]
-    assert cluster.json(*sync, "--dry-run").items() >= NO_CHANGES
+    cluster.dfs("policy", "set", f"{v}/d/e", "--object-lock", "-y")
+    sh("rm -r d g h k; mkdir k; touch g", cwd=tmp_path)
+    assert cluster.json(*sync)["deleted"] == 6
+    assert names(cluster, v) == ["d", "d/e", "g", "k"]
+    assert cluster.json(*sync).items() >= NO_CHANGES
     (tmp_path / "d").touch()
     assert b"delete markers" in cluster.dfs(*sync, status=10).stderr
     cluster.dfs("mv", f"{v}/d", f"{v}/old")
@@ -186,17 +185,18 @@ def test_a_rollback_keeps_the_history_and_the_setting(cluster, v):
     put(cluster, f"{v}/d/e/g")
     rollback = ["snapshot", "rollback", v, "s"]
     cluster.dfs(*rollback, "-y")
-    assert (names(cluster, v), read(cluster, f"{v}/f")) == (["d", "d/e", "f"], b"old")
+    assert (names(cluster, v), read(cluster, f"{v}/f")) == (["f"], b"old")
     assert kinds(cluster, f"{v}/f") == ["file"] * 3
     assert cluster.json(*rollback, "--dry-run").items() >= NO_CHANGES
-    assert b"/d/e/g" not in cluster.dfs("snapshot", "diff", v, "s").stdout
+    assert b"/v/d" not in cluster.dfs("snapshot", "diff", v, "s").stdout
     cluster.dfs("snapshot", "clone", v, "s", f"{v}/clone")
-    assert names(cluster, v) == ["clone", "clone/f", "d", "d/e", "f"]
+    assert names(cluster, v) == ["clone", "clone/f", "f"]
     assert_retained(cluster, "rm", "--purge", f"{v}/clone/f")
 
     cluster.dfs("rm", f"{v}/f")
     put(cluster, f"{v}/f/g")
-    assert b"delete markers" in cluster.dfs(*rollback, "-y", status=10).stderr
+    cluster.dfs(*rollback, "-y")
+    assert (read(cluster, f"{v}/f"), kinds(cluster, f"{v}/f/g")) == (b"old", ["file", "delete_marker"])
 
 
 @pytest.mark.slow
@@ -231,7 +231,7 @@ def test_a_mirror_into_a_locked_tree(cluster, directory, v):
     assert cluster.json(*mirror).items() >= NO_CHANGES
     put(cluster, f"{directory}/source/d/g")
     cluster.dfs(*mirror)
-    assert names(cluster, v) == ["d", "d/e", "d/g"]
+    assert names(cluster, v) == ["d", "d/g"]
     assert_retained(cluster, "rm", "--purge", f"{v}/d/e/f")
 
 

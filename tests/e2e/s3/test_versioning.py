@@ -146,8 +146,8 @@ def test_history_is_neither_a_prefix_nor_occupies_a_name(s3, bucket, key):
         s3.delete_object(Bucket=bucket, Key=name)
     assert "CommonPrefixes" not in s3.list_objects_v2(Bucket=bucket, Delimiter="/")
     assert s3.list_object_versions(Bucket=bucket, Delimiter="/")["CommonPrefixes"] == [{"Prefix": "k/"}]
-    # The directory holds versions, so a file cannot replace it.
-    assert error_of(s3.put_object, **key) == (409, "KeyConflict")
+    s3.put_object(**key)
+    assert keys_of(s3, bucket) == ["k"]
     for name, version in ids.items():
         assert read(s3, key | {"Key": name}, VersionId=version) == name.encode()
 

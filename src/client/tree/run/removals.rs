@@ -1,6 +1,6 @@
 //! Removes what only the target has, and ends directories.
 //!
-//! A directory is emptied entry by entry, and then removed if nothing stayed, not even a delete marker.
+//! A directory is emptied entry by entry, and then removed if nothing stayed.
 
 use crate::api::error::{has_versions, left_alone, markers_in_the_way};
 use crate::transfer::report::TreeChange;
@@ -119,7 +119,7 @@ impl Copier<'_> {
         Ok(are_gone)
     }
 
-    /// Leaves a directory with delete markers in place, which is no failure unless a file needs its name.
+    /// Leaves a directory with delete markers that cannot be hidden, which is no failure unless a file needs its name.
     fn keep_for_markers(&self, dir: &Item) -> Result<()> {
         update(&dir.scope, |parent| parent.has_markers = true);
         if dir.pair.source.is_none() {
@@ -148,16 +148,16 @@ impl Copier<'_> {
         {
             let state = state.into_inner();
             let item = Item::new(parent, pair);
-            let Some(target) = item.pair.target_dir() else {
+            if item.pair.target_dir().is_none() {
                 // An interrupted run has removed it.
                 files.extend(item.pair.source.is_some().then_some(item));
                 continue;
-            };
+            }
             if state.is_occupied && item.pair.source.is_some() {
                 self.tally.fail_item(&item, self.in_the_way(&item.pair))?;
             } else if state.is_occupied {
                 update(&item.scope, |dir| dir.is_occupied = true);
-            } else if state.has_markers || target.dir().is_some_and(|it| it.has_markers()) {
+            } else if state.has_markers {
                 self.keep_for_markers(&item)?;
             } else {
                 empty.push(item);

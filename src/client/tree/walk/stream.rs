@@ -69,9 +69,10 @@ impl Walk for StreamWalk<'_> {
                         continue;
                     };
                     let path = entry.path.clone();
-                    self.leave_dirs(path.depth(), &mut steps);
+                    let outer = entry.path_in_live_dir();
+                    self.leave_dirs(outer.depth(), &mut steps);
                     // The stream has reported why it lacks the entry's directory.
-                    if self.open_dirs.last() != path.parent().as_ref() {
+                    if self.open_dirs.last() != outer.parent().as_ref() {
                         continue;
                     }
                     if entry.kind() == Kind::Dir {

@@ -12,7 +12,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, Kind, ReadLevel};
 use dfs_json::TrashJson;
-use dfs_proto::{DeletedInfo, EntryInfo};
+use dfs_proto::{DeletedInfo, Effect, EntryInfo};
 use std::time::Duration;
 
 const EXAMPLES: &str = "\
@@ -112,6 +112,7 @@ fn list(cx: &Context, path: &DfsPath, deleted: &[DeletedInfo]) -> Outcome {
         let slash = if entry.kind == Kind::Dir { "/" } else { "" };
         let left = match entry.kind {
             Kind::DeleteMarker => "delete marker".to_owned(),
+            Kind::Dir if entry.left_ms == Effect::KEPT_FOREVER => "holds history".to_owned(),
             _ => format!(
                 "{:>8} left",
                 human_duration(Duration::from_millis(entry.left_ms))

@@ -154,6 +154,7 @@ async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<St
         match info {
             // A purge also erases the versions behind a delete marker.
             Err(_) if args.purge && has_marker(client, path).await => {}
+            Err(_) if purges_hidden_dir(args, client, path).await => {}
             Err(error) if args.force && error.code == Code::NotFound => continue,
             Err(error) => return Err(error.at(path).into()),
             Ok(EntryInfo::File(file)) => bytes = file.size.saturating_add(bytes),
@@ -193,6 +194,10 @@ async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<St
 async fn check_locks(args: &Args, cx: &Context, client: &Client, paths: &[DfsPath]) -> Outcome {
     let level = ReadLevel::Linearizable;
     for (path, info) in paths.iter().zip(client.fs().stat_many(paths, level).await?) {
+        let is_dir = info.as_ref().is_ok_and(|info| info.kind() == Kind::Dir);
+        if !is_dir && purges_hidden_dir(args, client, path).await {
+            check_locks_below(args, cx, client, path).await?;
+        }
         match info {
             Ok(EntryInfo::File(file)) if !file.history().may_be_locked => {}
             Ok(info) if info.kind() == Kind::Dir => {
@@ -236,6 +241,17 @@ async fn has_marker(client: &Client, free: &DfsPath) -> bool {
         .versioning()
         .stat(free, None, ReadLevel::Linearizable);
     latest.await.is_ok()
+}
+
+/// Returns whether the command erases a hidden directory, at a path that has no other directory.
+async fn purges_hidden_dir(args: &Args, client: &Client, path: &DfsPath) -> bool {
+    args.purge
+        && args.recursive
+        && client
+            .objects()
+            .scan_subdirs(path, Vec::new())
+            .await
+            .is_ok()
 }
 
 fn hint(mut error: Error) -> Error {

@@ -11,11 +11,11 @@ use crate::support::operands::retained::{find_retained_below, name_retained_belo
 use dfs_client::{ChangeReport, Client, CopyRename, OpIds, needs_walk};
 use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, FileId};
+use dfs_core::types::{DfsPath, FileId, ReadLevel};
 use dfs_proto::{Effect, Op, Removal};
 
-const DIRS_STAY: &str = "its files are removed, but the directories that hold their versions stay; \
-    `dfs rm -r --purge` erases them for good";
+const DIRS_STAY: &str = "its files are removed, but it stays for their versions, because it or a directory \
+    in it sets versioning, is a bucket or cannot be merged as a shard; `dfs rm -r --purge` erases them for good";
 
 /// Collects changes into requests. A command with one request uses its operation id as it is.
 /// Otherwise the requests are its numbered parts, between a start marker and an end marker.
@@ -222,6 +222,7 @@ impl<'a> Sender<'a> {
                 if removed.done.effect == (Effect::Removed { trash_ms })
                     && !json
                     && !self.cx.quiet()
+                    && fs.stat(path, ReadLevel::Linearizable).await.is_ok()
                 {
                     print_note(format_args!("{path}: {DIRS_STAY}"));
                 }

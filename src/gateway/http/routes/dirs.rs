@@ -176,7 +176,7 @@ pub(super) struct DeleteQuery {
 ///
 /// A tree is removed in one step if the user owns all its directories or is an administrator.
 /// Otherwise its entries are removed one by one, and the code `partial` says that some remain.
-/// Inside a versioned tree, each file gets a delete marker, and the directories with markers stay.
+/// Inside a versioned tree, each file gets a delete marker, and the directories with markers are hidden.
 #[utoipa::path(
     delete, path = "/v1/dirs/{path}", tag = "directories",
     params(DeleteQuery, ChangeHeaders),

@@ -109,7 +109,7 @@ impl Summary {
                 size: 0,
                 owner: attrs.uid,
             }),
-            ScanEntry::CommonPrefix => None,
+            ScanEntry::CommonPrefix | ScanEntry::Subdir { .. } => None,
         }
     }
 }

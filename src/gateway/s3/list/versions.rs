@@ -120,7 +120,7 @@ async fn number_of_null(cx: &Context, query: &Query, key: &str) -> S3Result<Opti
 /// a file does not learn it. Without versioning, the ETag keeps a later delete from hitting a newer object.
 fn id_of(entry: &ScanEntry, is_versioned: bool) -> Option<String> {
     match entry {
-        ScanEntry::CommonPrefix => None,
+        ScanEntry::CommonPrefix | ScanEntry::Subdir { .. } => None,
         ScanEntry::Version { file, .. } if file.visible_etag().is_some() => {
             let id = if is_versioned {
                 file.version_id()

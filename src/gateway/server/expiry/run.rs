@@ -238,7 +238,7 @@ impl Run {
                             .boxed(),
                     );
                 }
-                ScanEntry::CommonPrefix => {}
+                ScanEntry::CommonPrefix | ScanEntry::Subdir { .. } => {}
             }
         }
         if !is_key_open {

@@ -76,7 +76,7 @@ fn action(request: &ClientRequest) -> Action {
         R::List { .. } => named("ls"),
         R::Scan { mode, .. } => match mode {
             ScanMode::Keys => named("ls"),
-            ScanMode::Versions { .. } => named("versions"),
+            ScanMode::Versions { .. } | ScanMode::Subdirs => named("versions"),
         },
         R::Find(_) => named("find"),
         R::Watch(_) => named("watch"),
@@ -167,6 +167,7 @@ fn change(op: &Op) -> Action {
                 Action::act(kind.write_action(false).name(), args)
             }
             AdminStep::ReleaseFields(_) => Action::act("policy release", json!(null)),
+            AdminStep::RestoreHiddenDir { .. } => named("restore hidden directory"),
             AdminStep::RecordRun { .. } => named("lifecycle run"),
         },
         Op::Link { .. } => named("link"),

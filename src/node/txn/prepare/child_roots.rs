@@ -45,11 +45,15 @@ impl Coordinator {
         if frozen.is_ok() {
             keys = self.count_keys(request, &mut asked).await?;
         }
+        let to_hide = match &frozen {
+            Err(Obstacle::NotEmpty(found)) => root_to_hide(request, &asked, found),
+            _ => None,
+        };
         self.check_child_roots(request, known, asked).await?;
-        if keys.is_empty() {
-            frozen
-        } else {
-            Err(Obstacle::NotEmpty(keys))
+        match (frozen, to_hide) {
+            _ if !keys.is_empty() => Err(Obstacle::NotEmpty(keys)),
+            (Err(Obstacle::NotEmpty(found)), Some(root)) => Err(Obstacle::History(root, found)),
+            (frozen, _) => frozen,
         }
     }
 
@@ -153,6 +157,34 @@ impl Coordinator {
             Err(Obstacle::Denied(found))
         }
     }
+}
+
+/// Returns the root of a shard inside a versioned tree that only delete markers keep from being removed
+/// or replaced as an empty directory.
+fn root_to_hide(
+    request: &Request,
+    emptied: &[Reattachment],
+    found: &BTreeMap<GroupId, Blocker>,
+) -> Option<DfsPath> {
+    let is_hidden = |root: &DfsPath| {
+        let hides =
+            |(path, role)| path == root && matches!(role, PathRole::Removed | PathRole::Replaced);
+        let ops = request.mutation.ops.iter().map(Op::facts);
+        ops.filter(|facts| !facts.is_on_object)
+            .any(|facts| facts.roles().any(hides))
+    };
+    let with_markers = emptied
+        .iter()
+        .filter(|it| found.get(&it.shard) == Some(&Blocker::Entries(0)));
+    with_markers
+        .filter_map(|it| it.from.as_ref())
+        .filter(|link| {
+            link.dirs
+                .iter()
+                .any(|it| it.within.settings.policy.versioning.is_some())
+        })
+        .filter_map(|link| DfsPath::parse(&link.prefix()).ok())
+        .find(is_hidden)
 }
 
 /// Returns the shards that are removed from `top` or below it, each with whether `top` is its root.

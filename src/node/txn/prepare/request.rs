@@ -64,6 +64,16 @@ impl Coordinator {
                 Obstacle::Boundary(path) => {
                     break self.remove_boundary(path, request.user.uid).await;
                 }
+                Obstacle::History(root, mut found) => {
+                    let error = self.remove_boundary(root, request.user.uid).await;
+                    if !error.is(Reason::DependsAcrossShards) {
+                        break error;
+                    }
+                    // The shard cannot be merged, so it stays like one that has entries.
+                    Box::pin(self.count_all_ranges(&mut found)).await;
+                    not_empty.extend(found);
+                    request.cross_shard.not_empty = not_empty;
+                }
                 Obstacle::Failed(error) => break error,
             }
         };
@@ -173,7 +183,7 @@ impl Coordinator {
     }
 
     /// Merges the shard at a path into its parent, because the operations of a request depend on
-    /// each other across its boundary. Returns `busy` once the request can be tried again.
+    /// each other across its boundary, or hide its root. Returns `busy` once the request can be tried again.
     async fn remove_boundary(self: &Arc<Self>, path: DfsPath, user: Uid) -> Error {
         match self.merge_shard(path.clone(), user).await {
             Err(error) if matches!(error.code, Code::Conflict | Code::Usage) => {

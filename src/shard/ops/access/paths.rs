@@ -5,6 +5,7 @@ use crate::state::caller::Caller;
 use crate::state::permission::{self, require};
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
+use crate::versioning::hidden_dirs;
 use dfs_access::policy::Values;
 use dfs_access::{Action, Details, Rule, Subject, Target};
 use dfs_core::error::Reason;
@@ -72,6 +73,49 @@ pub(crate) fn locate(
     Ok(location)
 }
 
+/// Returns the location of a path whose parent is a hidden directory, for a caller who may look it up.
+pub(crate) fn locate_hidden(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+) -> StepResult<Option<EntryLocation>> {
+    let Some(location) = hidden_dirs::follow(batch, path)? else {
+        return Ok(None);
+    };
+    if location.depth() < path.depth() {
+        Goal::lookup(path).require(batch, caller, &location)?;
+        return Ok(None);
+    }
+    look_up(batch, caller, &location)?;
+    Ok(Some(location))
+}
+
+/// Like [`locate`], but also passes hidden directories.
+pub(crate) fn locate_history(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+) -> StepResult<Option<EntryLocation>> {
+    match locate(batch, caller, path) {
+        Err(OpError::Rejected(why)) => {
+            let hidden = locate_hidden(batch, caller, path)?;
+            hidden.map(Some).ok_or(OpError::Rejected(why))
+        }
+        located => located,
+    }
+}
+
+/// Like [`target`], but also passes hidden directories.
+pub(crate) fn target_in_history(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+) -> StepResult<EntryLocation> {
+    let location = locate_history(batch, caller, path)?.ok_or(Reason::IsDir)?;
+    resolve::check_name(&location.name)?;
+    Ok(location)
+}
+
 /// Like [`locate`], for a name that is to be created. Rejects `/` and `.snap`.
 pub(crate) fn target(
     batch: &mut WriteBatch<'_>,
@@ -92,6 +136,27 @@ pub(crate) fn target_entry(
     entry: &EntryRef,
 ) -> StepResult<EntryLocation> {
     let location = resolve::target_entry(batch, entry)?;
+    checked_entry(batch, caller, location)
+}
+
+/// Like [`target_entry`], but an administrator may name a hidden directory, to restore versions there.
+pub(crate) fn entry_to_restore(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    entry: &EntryRef,
+) -> StepResult<EntryLocation> {
+    if !caller.user.admin {
+        return target_entry(batch, caller, entry);
+    }
+    let location = resolve::entry_in_history(batch, entry)?;
+    checked_entry(batch, caller, location)
+}
+
+fn checked_entry(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: EntryLocation,
+) -> StepResult<EntryLocation> {
     look_up(batch, caller, &location)?;
     if location.depth() > DEPTH_MAX {
         return reject(Reason::TooDeep);

@@ -19,6 +19,7 @@ use crate::state::junctions;
 use crate::state::leases::{locks, ranges};
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
+use crate::versioning::hidden_dirs;
 use dfs_core::error::{Code, Invalid, Reason, Result};
 use dfs_core::limits::REQUEST_TOKENS_MAX;
 use dfs_core::types::{DfsPath, Replacement};
@@ -109,7 +110,11 @@ fn check(
                 check_entry(batch, caller, &location)
             }
         },
-        Op::Remove { path, .. } | Op::Undelete { path } => check_tree(batch, caller, path),
+        Op::Remove { path, .. } => check_tree(batch, caller, path),
+        Op::Undelete { path } => {
+            check_hidden_ancestors(batch, caller, path)?;
+            check_tree(batch, caller, path)
+        }
         Op::Link { from, to, .. } => {
             check_path(batch, caller, from)?;
             let checked = check_path(batch, caller, to);
@@ -150,7 +155,10 @@ fn check(
                 }
                 checked => checked.map(drop),
             },
-            ObjectStep::Version(..) => check_path(batch, caller, &op.path).map(drop),
+            ObjectStep::Version(..) => {
+                check_hidden_ancestors(batch, caller, &op.path)?;
+                check_path(batch, caller, &op.path).map(drop)
+            }
             ObjectStep::PutDirMarker { .. } => match check_attrs(batch, caller, &op.path) {
                 Err(OpError::Rejected(why)) if why.reason.code() == Code::NotFound => {
                     check_mkdir_all(batch, caller, &op.path)
@@ -199,6 +207,18 @@ fn check_object(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, path: &DfsPath)
             check_mkdir_all(batch, caller, path)
         }
         checked => checked.map(drop),
+    }
+}
+
+/// Checks a change that may reveal the hidden directories above its path.
+fn check_hidden_ancestors(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+) -> StepResult<()> {
+    match hidden_dirs::follow(batch, path)? {
+        Some(_) => check_mkdir_all(batch, caller, path),
+        None => Ok(()),
     }
 }
 

@@ -3,21 +3,27 @@
 //!
 //! 1. A bucket is never created implicitly.
 //! 2. A directory is replaced only if nothing but trash and implicit directories is below it. It
-//!    goes to the trash itself, so what was deleted in it can still be restored.
+//!    goes to the trash itself, so what was deleted in it can still be restored. Those
+//!    with delete markers are kept for their history instead.
 
 use crate::ops::access::Goal;
 use crate::ops::{access, dirs, remove};
 use crate::schema::cross_shard::Blocker;
-use crate::schema::records::Entry;
+use crate::schema::keys;
+use crate::schema::records::{Entry, decode};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::resolve::{self, EntryLocation};
+use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{junctions, trash};
+use crate::versioning::hidden_dirs;
 use dfs_access::{Acls, Action, Rule, Subject};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, DirOrigin};
 use dfs_proto::{AttrChanges, ObjectOp};
+
+/// Implicit directories above delete markers that one object replaces: a fifth of the work budget.
+const HIDDEN_DIRS_MAX: u64 = 1_000;
 
 /// Returns the location for the object at `path`, after creating its missing ancestors and removing
 /// a hidden directory that has its name.
@@ -55,7 +61,7 @@ pub(super) fn locate_creating(
     access::target(batch, caller, path)
 }
 
-/// Like [`access::locate`], but returns `None` if no directory in the bucket holds the key. The
+/// Like [`access::locate_history`], but returns `None` if no directory in the bucket holds the key. The
 /// caller must then have the right to take `action` on its `name`.
 pub(super) fn locate_existing(
     batch: &mut WriteBatch<'_>,
@@ -74,15 +80,16 @@ pub(super) fn locate_existing(
         _ => false,
     };
     match access::locate(batch, caller, path) {
-        Err(OpError::Rejected(why)) if is_in_bucket(why.reason) => match access::unless_denied(
-            batch,
-            caller,
-            Goal::new(action, path, name),
-            OpError::Rejected(why),
-        ) {
-            OpError::Rejected(same) if same == why => Ok(None),
-            denial => Err(denial),
-        },
+        Err(OpError::Rejected(why)) if is_in_bucket(why.reason) => {
+            if let Some(location) = access::locate_hidden(batch, caller, path)? {
+                return Ok(Some(location));
+            }
+            let goal = Goal::new(action, path, name);
+            match access::unless_denied(batch, caller, goal, OpError::Rejected(why)) {
+                OpError::Rejected(same) if same == why => Ok(None),
+                denial => Err(denial),
+            }
+        }
         located => located,
     }
 }
@@ -98,7 +105,8 @@ pub(crate) fn is_versioned(batch: &mut WriteBatch<'_>, path: &DfsPath) -> StepRe
         });
         match walked {
             Ok(dir) => Ok(dir.versioned.is_some()),
-            Err(OpError::Rejected(_)) => Ok(is_versioned),
+            Err(OpError::Rejected(_)) => Ok(is_versioned
+                || hidden_dirs::follow(batch, path)?.is_some_and(|it| it.depth() == path.depth())),
             Err(corrupt) => Err(corrupt),
         }
     })
@@ -148,7 +156,9 @@ pub(crate) fn clear_hidden(
     )?;
     if let Entry::Dir { inode, .. } = found.entry {
         let dir = batch.dir(inode)?;
-        if !dir.stats.is_replaceable(dir.origin) || dir.version_stats().markers > 0 {
+        let has_history = dir.version_stats().markers > 0;
+        let can_hide = dir.stats.junctions == 0 && dir.stats.dirs < HIDDEN_DIRS_MAX;
+        if !dir.stats.is_replaceable(dir.origin) || has_history && !can_hide {
             return reject(Reason::IsDir);
         }
     }
@@ -156,8 +166,37 @@ pub(crate) fn clear_hidden(
         return reject(Reason::IsDir);
     }
     junctions::before_change(batch, &found.entry)?;
-    let trash_ms = trash::keep_ms(batch, location, &found.entry)?;
-    remove::discard(batch, caller, location, found, trash_ms).map(drop)
+    remove_implicit(batch, caller, location, found)
+}
+
+/// Removes a tree of implicit directories. Those with delete markers are hidden, from the leaves up.
+fn remove_implicit(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    top: &EntryLocation,
+    found: StoredEntry,
+) -> StepResult<()> {
+    let mut pending = vec![(top.clone(), found)];
+    let mut with_history = Vec::new();
+    while let Some((location, found)) = pending.pop() {
+        if !hidden_dirs::holds_history(batch, &found.entry)? {
+            let trash_ms = trash::keep_ms(batch, &location, &found.entry)?;
+            remove::discard(batch, caller, &location, found, trash_ms)?;
+            continue;
+        }
+        let dir = location.clone().enter(batch, found.entry.inode())?;
+        let prefix = keys::rows_of(keys::ENTRIES, dir.inode);
+        for (key, raw) in batch.collect(&prefix, &prefix, usize::MAX)? {
+            let entry = decode(&raw)?;
+            let below = EntryLocation::new(dir.clone(), keys::name_of(&key)?);
+            pending.push((below, StoredEntry { raw, entry }));
+        }
+        with_history.push((location, found));
+    }
+    for (location, found) in with_history.into_iter().rev() {
+        hidden_dirs::hide(batch, caller, &location, found)?;
+    }
+    Ok(())
 }
 
 /// Returns the number of visible entries that the leader has found in the shards at or below an

@@ -20,7 +20,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, changelog, entries, versions};
 use crate::versioning::chain::{ChainRow, VersionChain};
 use crate::versioning::supersede::{self, NewVersion};
-use crate::versioning::{markers, object_lock};
+use crate::versioning::{hidden_dirs, markers, object_lock};
 use dfs_access::{Action, Details, Subject, Superseded};
 use dfs_core::error::{Invalid, Reason, VersioningReason};
 use dfs_core::limits::HISTORY_VERSIONS_MAX;
@@ -48,8 +48,8 @@ pub(crate) fn restore_version(
     version: &RestoredVersion,
 ) -> StepResult<OpOutput> {
     let location = match &op.target {
-        Target::Path(path) => access::target(batch, caller, path)?,
-        Target::Entry(entry) => access::target_entry(batch, caller, entry)?,
+        Target::Path(path) => access::target_in_history(batch, caller, path)?,
+        Target::Entry(entry) => access::entry_to_restore(batch, caller, entry)?,
     };
     let details = Details::default();
     access::require(
@@ -125,6 +125,7 @@ impl Restorer<'_> {
         if resolve::find(batch, location.parent, &location.name)?.is_some() {
             return reject(Reason::IsDir);
         }
+        hidden_dirs::reveal_ancestors(batch, self.caller, location)?;
         let change = LoggedChange::Created(entry.kind());
         let stamp = changelog::record(batch, self.caller, id, location, change);
         entries::set(batch, stamp, location, None, Some(&entry))?;

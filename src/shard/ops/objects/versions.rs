@@ -12,7 +12,7 @@ use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, leases, permission, resolve, versions};
 use crate::versioning::chain::{ChainRow, VersionChain};
-use crate::versioning::{markers, object_lock, rights, supersede, tree};
+use crate::versioning::{hidden_dirs, markers, object_lock, rights, supersede, tree};
 use bytes::Bytes;
 use dfs_access::{Action, Details, Subject, User};
 use dfs_core::error::{Reason, VersioningReason};
@@ -69,6 +69,18 @@ pub(super) fn apply(
         chain,
         file,
     };
+    let output = apply_to(batch, caller, selected, step)?;
+    hidden_dirs::discard_emptied(batch, caller, location)?;
+    Ok(output)
+}
+
+fn apply_to(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    selected: Selected<'_>,
+    step: &VersionStep,
+) -> StepResult<OpOutput> {
+    let location = selected.location;
     match *step {
         VersionStep::Erase {
             precondition,

@@ -187,7 +187,9 @@ impl<'a> SnapshotReader<'a> {
         let has_changed = live
             .as_ref()
             .is_some_and(|live| live.newest != record.newest || live.stats.junctions > 0);
+        // A new directory may have the inode of a hidden one.
         let mut present = live
+            .filter(|live| live.attrs.id == record.attrs.id)
             .map(|live| live.inherited())
             .filter(|now| *now != record.inherited());
         if let Some(now) = &mut present {

@@ -7,7 +7,8 @@ use crate::read::listing::public::{public_dir, public_file, scan_with_trash};
 use crate::read::paths::{ListedDir, UserView, dir_info, inside};
 use crate::read::records::{dir_record, header, interval_at};
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry, Header, decode};
+use crate::schema::records::{DirRecord, Entry, Header, decode, encode};
+use crate::schema::versioning::hidden_dir;
 use crate::state::intents::first_locked_name;
 use crate::state::write_batch::WriteBatch;
 use crate::versioning::chain::VersionChain;
@@ -246,6 +247,11 @@ impl<'a> Search<'a> {
             self.visit_marker(dir, key)?;
             if let Some(value) = value
                 && let Some(subdir) = self.visit(dir, key, value)?
+            {
+                entered = Some((keys::successor(key), subdir));
+            } else if let Some(inode) = dir.with_markers
+                && let Some(hidden) = hidden_dir(view, inode, &keys::name_of(key)?)?
+                && let Some(subdir) = self.visit(dir, key, &encode(&hidden))?
             {
                 entered = Some((keys::successor(key), subdir));
             }

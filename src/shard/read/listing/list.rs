@@ -303,7 +303,10 @@ impl UserView<'_> {
             policy_action: Some(PolicyAction::ListBucketVersions),
             ..Details::default()
         };
-        let inode = self.dir_for(path, Action::ListNames, details)?.inode;
+        let walked = self.walk_history(path, true)?;
+        let inode = self
+            .dir_after(path, walked, Action::ListNames, details)?
+            .inode;
         let time = header(view)?.time;
         let prefix = keys::rows_of(keys::DELETED, inode);
         let (from, mut by_age) = match earlier.next {

@@ -71,7 +71,7 @@ pub(crate) fn ensure_none_below(batch: &mut WriteBatch<'_>, dir: Inode) -> StepR
     let is_root = dir == batch.header().root;
     for (key, row) in batch.collect(&table, &table, EXPIRED_SCAN_MAX)? {
         if !decode::<Lease>(&row)?.is_live(now)
-            && let Ok(steps) = resolve::steps_to(batch, keys::inode_of(&key)?)?
+            && let Ok(steps) = resolve::history_steps_to(batch, keys::inode_of(&key)?)?
             && (is_root || steps.iter().any(|(_, inode)| *inode == dir))
         {
             left = left.saturating_sub(1);

@@ -53,6 +53,8 @@ pub(crate) struct ResolvedDir {
     pub ancestors: Ancestors,
     /// The quotas of the directories from `/` down to this one.
     pub quotas: Vec<DirQuota>,
+    /// It is a hidden directory.
+    pub is_hidden: bool,
     /// The versioned tree that it is in, or is the top of.
     pub versioned: Option<VersionedTree>,
 }

@@ -268,6 +268,8 @@ impl WriteBatch<'_> {
         let mut tree = TreeOwners::default();
         // Bounds the walk in a corrupt tree that has a cycle.
         let mut dirs_left = self.dir(top)?.stats.dirs;
+        let mut markers_left = self.dir(top)?.version_stats().markers;
+        let wrong = || corrupt_record(format!("the totals of directory {top} are wrong"));
         let mut pending = self.counted_rows(top)?;
         while tree.rows_read <= rows_max
             && let Some(prefix) = pending.pop()
@@ -278,13 +280,16 @@ impl WriteBatch<'_> {
                 if key[0] == keys::UPLOADS {
                     add(decode::<Upload>(row)?.charge());
                 } else if is_marker_key(key) {
-                    self.charges(&decode::<Deleted>(row)?.entry)?.for_each(add);
+                    let entry = decode::<Deleted>(row)?.entry;
+                    self.charges(&entry)?.for_each(add);
+                    if let Entry::Dir { inode, .. } = entry {
+                        markers_left = markers_left.checked_sub(1).ok_or_else(wrong)?;
+                        pending.extend(self.counted_rows(inode)?);
+                    }
                 } else if key[0] == keys::ENTRIES {
                     let entry: Entry = decode(row)?;
                     self.charges(&entry)?.for_each(add);
                     if let Entry::Dir { inode, .. } = entry {
-                        let wrong =
-                            || corrupt_record(format!("the totals of directory {top} are wrong"));
                         dirs_left = dirs_left.checked_sub(1).ok_or_else(wrong)?;
                         pending.extend(self.counted_rows(inode)?);
                     }

@@ -74,6 +74,8 @@ fn reasons() -> Vec<VersioningReason> {
         V::DefaultsConflict,
         V::NotVersioned,
         V::NoPlaceForVersion,
+        V::CannotHide,
+        V::WouldOpenHistory,
     ]
 }
 

@@ -24,6 +24,7 @@ fn request(prefix: &str, delimiter: &str, after: &str) -> ScanRequest {
 /// Returns the key of an item, followed by `*` if it is a common prefix.
 fn show(item: &ScanItem) -> String {
     match item.entry {
+        ScanEntry::Subdir { .. } => unreachable!("it is no key"),
         ScanEntry::CommonPrefix => format!("{}*", item.key),
         _ => item.key.clone(),
     }

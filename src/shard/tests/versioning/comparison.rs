@@ -1,7 +1,7 @@
 //! Runs random histories on a set of shards and on the model. After each step it compares the result,
 //! every version and a paged listing, and checks all records and snapshots.
 
-use super::model::{Model, Rule, Version};
+use super::model::{Model, Rule, Version, is_below};
 use super::steps::*;
 use super::support::*;
 use crate::read::UserView;
@@ -22,7 +22,7 @@ use dfs_proto::{
     ScanEntry, ScanMode, ScanRequest, VersionStep,
 };
 use proptest::prelude::*;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// A listed key. For a version, also its id and whether it is the latest.
 type Item = (String, Option<(VersionId, bool)>);
@@ -105,6 +105,14 @@ impl Comparison {
         set.client.user = admin();
         match step {
             Step::Change(user, key, change) => self.change(user, key, change),
+            Step::RemoveTree(user, top) => {
+                let all = model.names.keys().chain(model.dirs.keys());
+                let keys =
+                    BTreeSet::from_iter(all.filter(|it| *it == top || is_below(it, top)).cloned());
+                for key in keys.iter().rev() {
+                    self.change(user, key, Change::Remove { is_posix: false });
+                }
+            }
             Step::SetState(state) => {
                 let is_kept = model.state.has_object_lock() && !state.has_object_lock();
                 let result = set.try_op(set_versioning("/b", state));
@@ -178,9 +186,12 @@ impl Comparison {
         self.set_trash_time(0);
     }
 
-    fn change(&mut self, user: User, key: Key, change: Change) {
+    fn change(&mut self, user: User, key: &str, change: Change) {
         self.model.user = user;
         self.model.serial += 1;
+        let set = &self.real.set;
+        let is_root = |dir: &&String| set.at(&absolute(dir)) != set.shard_of_name(&absolute(dir));
+        self.model.shard_roots = self.model.dirs.keys().filter(is_root).cloned().collect();
         let Some(op) = self.op(key, change) else {
             return;
         };
@@ -227,7 +238,7 @@ impl Comparison {
     }
 
     /// Returns `None` for a change without a subject, or whose result the model does not know.
-    fn op(&self, key: Key, change: Change) -> Option<Op> {
+    fn op(&self, key: &str, change: Change) -> Option<Op> {
         let at = &absolute(key);
         let set = &self.real.set;
         let model = &self.model;
@@ -241,6 +252,13 @@ impl Comparison {
         Some(match change {
             // Only a node can tell whether a child shard is hidden.
             Change::Put(..) if model.is_dir(key) => return None,
+            // The model does not know which of the two was removed later.
+            Change::Undelete
+                if model.hidden.contains_key(key)
+                    && model.versions(key).iter().any(|it| it.content.is_some()) =>
+            {
+                return None;
+            }
             Change::Purge if model.is_dir(key) && model.user != User::Admin => return None,
             Change::Put(term, legal_hold) => {
                 let retention = term.map(|(mode, ms)| set.retention(mode, ms));
@@ -338,6 +356,10 @@ impl Comparison {
         self.real.verify();
         for listing in [("", "", u32::MAX), listing] {
             assert_eq!(list(set, listing), expected_items(&self.model, listing));
+        }
+        for key in self.model.hidden.keys() {
+            let at = &absolute(key);
+            assert_eq!(set.has(set.at(at), at), self.model.file(key).is_some());
         }
         for (key, versions) in &self.model.names {
             let at = &absolute(key);

@@ -9,7 +9,7 @@ use crate::testing::*;
 use crate::tests::access::chmod;
 use crate::tests::content_support::{append, chunks, data, replace};
 use crate::tests::lease_support::{acquire, lease};
-use crate::tests::objects::{delete, on_key, put_object, rename_object};
+use crate::tests::objects::{delete, on_key, rename_object};
 use crate::tests::read_access::renew;
 use crate::tests::shards::shard_set::FIRST;
 use dfs_core::error::{Code, Reason, VersioningReason as V};
@@ -149,12 +149,8 @@ fn a_rename_never_crosses_the_boundary_of_a_tree() {
 }
 
 #[test]
-fn a_directory_with_markers_is_not_empty() {
-    for (shards, is_divided) in LAYOUTS
-        .map(|it| (it, false))
-        .into_iter()
-        .chain([(LAYOUTS[0], true)])
-    {
+fn the_root_of_a_shard_with_markers_is_not_empty() {
+    for (shards, is_divided) in [(LAYOUTS[2], false), (LAYOUTS[3], false), (LAYOUTS[0], true)] {
         let mut set = tree(Enabled, shards);
         set.add_version(F, "1");
         set.rejects(remove("/b/d", Removal::Tree), V::HasVersions);
@@ -169,7 +165,7 @@ fn a_directory_with_markers_is_not_empty() {
             remove("/b/d", Removal::Tree),
             rename("/b/e", "/b/d", Posix),
         ] {
-            set.rejects(op, V::HasVersions);
+            set.rejects(op, V::CannotHide);
         }
         set.op(purge(F));
         set.op(remove("/b/d", Removal::EmptyDir));
@@ -184,7 +180,7 @@ fn markers_keep_their_implicit_directory_and_their_bucket() {
     set.op(delete("/b/x/y/f", Any, None));
     let dirs = set.tree.0.keys().filter(|key| key[0] == keys::DIRS);
     set.run_task(FIRST, MaintenanceTask::PruneDirs(dirs.cloned().collect()));
-    set.rejects(put_object("/b/x", "", Supersede), Reason::IsDir);
+    assert!(set.has(FIRST, "/b/x/y"));
     set.rejects(
         on_key("/b", ObjectStep::DeleteBucket),
         Reason::NotEmpty { entries: 1 },

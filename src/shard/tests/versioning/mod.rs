@@ -2,6 +2,7 @@
 //!
 //! - `markers`, `locks`: one case for each rule of versioning, and of Object Lock.
 //! - `rights`, `moves`: who may read and erase history, and what a rename must not gain.
+//! - `hidden_dirs`: directories that were removed with history below them.
 //! - `restore`: the versions of a backup.
 //! - `attacker`: one user's random operations, under random modes and bucket documents.
 //! - `bounds`: names with very many versions, and trees with very many locks.
@@ -11,6 +12,7 @@
 mod attacker;
 mod bounds;
 mod comparison;
+mod hidden_dirs;
 mod locks;
 mod markers;
 mod model;

@@ -6,7 +6,7 @@
 use super::steps::{Change, Place, Term, User, VersionChange};
 use crate::tests::content_support::chunks;
 use dfs_core::types::{ETag, Extent, RetentionMode, Versioning};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A class of rejections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +55,10 @@ pub struct Model {
     /// Newest first; never empty.
     pub names: BTreeMap<String, Vec<Version>>,
     pub dirs: BTreeMap<String, Dir>,
+    /// The directories that were removed, for as long as there are names below them.
+    pub hidden: BTreeMap<String, Dir>,
+    /// The directories that are shards. Only a node would merge them to hide them.
+    pub shard_roots: BTreeSet<String>,
     /// The true time, and the error of the leaders' clocks.
     pub now: i64,
     pub clock_error: i64,
@@ -68,7 +72,7 @@ fn parent(key: &str) -> Option<&str> {
     key.rsplit_once('/').map(|(dir, _)| dir)
 }
 
-fn is_below(key: &str, dir: &str) -> bool {
+pub fn is_below(key: &str, dir: &str) -> bool {
     key.strip_prefix(dir)
         .is_some_and(|rest| rest.starts_with('/'))
 }
@@ -79,6 +83,8 @@ impl Model {
             state: Versioning::Enabled,
             names: BTreeMap::new(),
             dirs: BTreeMap::new(),
+            hidden: BTreeMap::new(),
+            shard_roots: BTreeSet::new(),
             now,
             clock_error: 0,
             user: User::Ann,
@@ -103,12 +109,27 @@ impl Model {
         self.is_dir(key) || self.file(key).is_some()
     }
 
+    fn has_history(&self, dir: &str) -> bool {
+        self.names.keys().any(|key| is_below(key, dir))
+    }
+
     fn is_empty(&self, dir: &str) -> bool {
-        !self
-            .names
-            .keys()
-            .chain(self.dirs.keys())
-            .any(|key| is_below(key, dir))
+        let mut all = self.names.keys().chain(self.dirs.keys());
+        let has_entries = all.any(|key| is_below(key, dir) && self.exists(key));
+        !(has_entries || self.shard_roots.contains(dir) && self.has_history(dir))
+    }
+
+    /// Brings back the hidden directories above a key.
+    fn reveal_above(&mut self, key: &str) {
+        for dir in std::iter::successors(parent(key), |dir| parent(dir)) {
+            self.reveal(dir);
+        }
+    }
+
+    fn reveal(&mut self, key: &str) {
+        if let Some(dir) = self.hidden.remove(key) {
+            self.mkdir(key, dir.is_key);
+        }
     }
 
     pub fn active(&self, version: &Version) -> Option<Retention> {
@@ -149,12 +170,21 @@ impl Model {
     }
 
     pub fn apply(&mut self, key: &str, change: Change) {
+        self.change(key, change);
+        let mut hidden = std::mem::take(&mut self.hidden);
+        hidden.retain(|dir, _| !self.is_dir(dir) && self.has_history(dir));
+        self.hidden = hidden;
+    }
+
+    fn change(&mut self, key: &str, change: Change) {
         let is_suspended = self.state == Versioning::Suspended;
         if let Change::Write { is_posix: true, .. } | Change::Remove { is_posix: true } = change {
             self.require(self.state.default_retention().is_none(), Rule::ReadOnly);
         }
         if let Some(dir) = parent(key).filter(|dir| !self.is_dir(dir)) {
             match change {
+                Change::Delete | Change::Version(..) | Change::Purge | Change::Undelete
+                    if self.hidden.contains_key(dir) => {}
                 Change::Delete if self.exists(dir) => return,
                 Change::Put(..) | Change::Delete | Change::Mkdir => self.mkdir(dir, false),
                 _ => return self.broken.push(Rule::Namespace),
@@ -182,23 +212,14 @@ impl Model {
             Change::Delete => self.push(key, None, is_suspended),
             Change::Remove { .. } if self.is_dir(key) => {
                 self.require(self.is_empty(key), Rule::NotEmpty);
-                self.dirs.remove(key);
+                self.hidden.extend(self.dirs.remove_entry(key));
             }
             Change::Remove { .. } => {
                 self.require(self.exists(key), Rule::Namespace);
                 self.push(key, None, false);
             }
             Change::Purge => self.purge(key),
-            Change::Undelete => {
-                let markers = self
-                    .versions(key)
-                    .iter()
-                    .position(|it| it.content.is_some());
-                self.require(markers.is_some() && !self.exists(key), Rule::Namespace);
-                for _ in 0..markers.unwrap_or(0) {
-                    self.erase(key, 0, false);
-                }
-            }
+            Change::Undelete => self.undelete(key),
             Change::Rename(to) => self.rename(key, to, false),
             Change::Exchange(with) => self.rename(key, with, true),
             Change::Rewrite => {
@@ -208,6 +229,21 @@ impl Model {
             Change::Version(at, change) => {
                 self.change_version(key, at % self.versions(key).len(), change)
             }
+        }
+    }
+
+    fn undelete(&mut self, key: &str) {
+        let markers = self
+            .versions(key)
+            .iter()
+            .position(|it| it.content.is_some());
+        if markers.is_none() && self.hidden.contains_key(key) {
+            self.reveal_above(key);
+            return self.reveal(key);
+        }
+        self.require(markers.is_some() && !self.exists(key), Rule::Namespace);
+        for _ in 0..markers.unwrap_or(0) {
+            self.erase(key, 0, false);
         }
     }
 
@@ -306,10 +342,26 @@ impl Model {
         {
             taken.dirs.insert(name[key.len()..].into(), dir);
         }
+        if !taken.dirs.is_empty() {
+            for (name, dir) in self.hidden.extract_if(.., |name, _| is_below(name, key)) {
+                taken.hidden.insert(name[key.len()..].into(), dir);
+            }
+            let roots = self
+                .shard_roots
+                .iter()
+                .filter(|it| *it == key || is_below(it, key));
+            taken.shard_roots = roots.map(|root| root[key.len()..].into()).collect();
+        }
         taken
     }
 
     fn attach(&mut self, key: &str, taken: Model) {
+        for rest in taken.shard_roots {
+            self.require(!self.has_history(&format!("{key}{rest}")), Rule::MustCopy);
+        }
+        for (rest, dir) in taken.hidden {
+            self.hidden.insert(format!("{key}{rest}"), dir);
+        }
         for (rest, versions) in taken.names {
             let replaced = self.names.insert(format!("{key}{rest}"), versions);
             self.require(replaced.is_none(), Rule::MustCopy);
@@ -324,9 +376,16 @@ impl Model {
         let may = self.versions(key).iter().all(|it| self.may_erase(it));
         self.require(may, Rule::Permission);
         self.require(
-            self.is_dir(key) || self.names.contains_key(key),
+            self.is_dir(key) || self.names.contains_key(key) || self.hidden.contains_key(key),
             Rule::Namespace,
         );
+        if self.hidden.contains_key(key) {
+            let below = Vec::from_iter(self.names.extract_if(.., |name, _| is_below(name, key)));
+            for version in below.iter().flat_map(|(_, versions)| versions) {
+                self.require(self.may_erase(version), Rule::Permission);
+                self.require(!self.is_locked(version), Rule::Retained);
+            }
+        }
         self.detach(key);
     }
 
@@ -386,6 +445,9 @@ impl Model {
             !self.is_dir(key) || self.file(key).is_none(),
             Rule::Namespace,
         );
+        if self.file(key).is_some() {
+            self.reveal_above(key);
+        }
     }
 
     fn change_version(&mut self, key: &str, at: usize, change: VersionChange) {

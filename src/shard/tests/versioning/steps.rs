@@ -20,6 +20,8 @@ pub enum User {
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     Change(User, Key, Change),
+    /// Removes all files below a directory, and then the directories.
+    RemoveTree(User, Key),
     SetState(Versioning),
     /// Renames the entire tree or, with `true`, removes it. Then brings it back.
     DisplaceTree(bool),
@@ -150,10 +152,11 @@ fn any_change() -> impl Strategy<Value = Change> {
 }
 
 pub fn any_step() -> impl Strategy<Value = Step> {
-    let user = select(&[User::Ann, User::Bob, User::Admin][..]);
+    let user = || select(&[User::Ann, User::Bob, User::Admin][..]);
     let dir = || select(&["", "d", "d", "e"][..]);
     prop_oneof![
-        40 => (user, any_key(), any_change()).prop_map(|(by, key, it)| Step::Change(by, key, it)),
+        4 => (user(), select(&["d", "d", "e"][..])).prop_map(|(by, key)| Step::RemoveTree(by, key)),
+        40 => (user(), any_key(), any_change()).prop_map(|(by, key, it)| Step::Change(by, key, it)),
         2 => any_state().prop_map(Step::SetState),
         1 => any::<bool>().prop_map(Step::DisplaceTree),
         3 => select(&[1, PERIOD / 2, PERIOD, 1_000 * PERIOD][..]).prop_map(Step::Wait),

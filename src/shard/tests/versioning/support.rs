@@ -157,7 +157,7 @@ impl ShardSet {
         NewRetention::new(mode, now.plus_ms(ms), now)
     }
 
-    fn shard_of_name(&self, at: &str) -> GroupId {
+    pub(super) fn shard_of_name(&self, at: &str) -> GroupId {
         self.owner(RouteKey::entry(&path(at)))
     }
 

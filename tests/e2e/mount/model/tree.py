@@ -48,12 +48,17 @@ class File(Entry):
     id: object = field(default_factory=object)  # A file that is created after a marker has a new one.
     is_null: bool = True  # Whether S3 calls it `null`.
     closed_dirs: tuple = ()  # The ancestors that some user could not search when it was replaced.
+    replaced_at: tuple = None  # Its path then.
+    replaced_depth: int = None  # The ancestors from this depth on have taken the place of removed ones.
     is_held_by_admin: bool = False
     retention: tuple = None  # The mode and the year of its end.
     is_held: bool = False
 
     def was_reachable_by(self, user):
-        return self.is_owned_by(user) or all(
+        return self.is_owned_by(user) or self.passes_closed_dirs(user)
+
+    def passes_closed_dirs(self, user):
+        return all(
             owner == user or Entry(owner, mode).allows(user, SEARCH) for owner, mode in self.closed_dirs
         )
 
@@ -74,6 +79,7 @@ class Directory(Entry):
     trash: list = field(default_factory=list)  # (name, entry, user who removed it), oldest first.
     snapshots: dict = field(default_factory=dict)  # `Snapshot` by name, oldest first.
     markers: dict = field(default_factory=dict)  # The latest version of each removed name, with versioning.
+    hidden: dict = field(default_factory=dict)  # The directories that were removed with markers below them.
     has_quota: bool = False
     has_policy: bool = False
 
@@ -89,18 +95,21 @@ class Directory(Entry):
                 for name, snapshot in entry.snapshots.items():
                     yield (*path, SNAPSHOTS, name), snapshot.root
 
-    def walk(self, path=()):
+    def walk(self, path=(), with_hidden=False):
         """Yields the path and entry of this directory and of everything below it."""
         yield path, self
-        for name, entry in sorted(self.entries.items()):
+        for name, entry in sorted(self.children(with_hidden).items()):
             if isinstance(entry, Directory):
-                yield from entry.walk((*path, name))
+                yield from entry.walk((*path, name), with_hidden)
             else:
                 yield (*path, name), entry
 
+    def children(self, with_hidden):
+        return self.entries | self.hidden if with_hidden else self.entries
+
     def histories(self):
         """Yields the path and latest version of each file below, also of those with a delete marker."""
-        for path, entry in self.walk():
+        for path, entry in self.walk(with_hidden=True):
             if isinstance(entry, File):
                 yield path, entry
             else:
@@ -157,7 +166,8 @@ def usage_of(top, owner=None):
     With `owner`, returns those of that user, for whom the directory counts too.
     """
     files = [file for _, file in top.histories()]
-    directories = [it for path, it in top.walk() if isinstance(it, Directory) and (path or owner)]
+    entries = top.walk(with_hidden=True)
+    directories = [it for path, it in entries if isinstance(it, Directory) and (path or owner)]
 
     def owned(entries):
         return [it for it in entries if owner in (None, it.owner)]
@@ -173,7 +183,7 @@ class Tree:
         self.root = Directory(ADMIN, 0o777)
 
     def _closed_dirs(self, path):
-        ancestors = [self.lookup(ADMIN, path[:depth]) for depth in range(len(path))]
+        ancestors = [self.lookup(ADMIN, path[:depth], with_hidden=True) for depth in range(len(path))]
         return tuple((it.owner, it.mode) for it in ancestors if it.mode & 0o011 != 0o011)
 
     def _check_reinstatement(self, user, path, version, mode):
@@ -181,7 +191,7 @@ class Tree:
         may_read = Entry(version.owner, mode).allows(user, READ) and version.was_reachable_by(user)
         reject_if(denied=not may_read and not set(version.closed_dirs) <= set(self._closed_dirs(path)))
 
-    def lookup(self, user, path, access=0):
+    def lookup(self, user, path, access=0, with_hidden=False):
         entry = self.root
         for name in path:
             reject_if(denied=not entry.allows(user, SEARCH))
@@ -189,13 +199,13 @@ class Tree:
                 roots = {name: snapshot.root for name, snapshot in entry.snapshots.items()}
                 entry = Directory(entry.owner, entry.mode, roots)
                 continue
-            reject_if(not_found=name not in entry.entries)
-            entry = entry.entries[name]
+            reject_if(not_found=name not in entry.children(with_hidden))
+            entry = entry.children(with_hidden)[name]
         reject_if(denied=not entry.allows(user, access))
         return entry
 
-    def _parent_to_create(self, user, path):
-        parent = self.lookup(user, path[:-1], SEARCH)
+    def _parent_to_create(self, user, path, with_hidden=False):
+        parent = self.lookup(user, path[:-1], SEARCH, with_hidden)
         reject_if(exists=path[-1] in parent.entries, denied=not parent.allows(user, WRITE))
         return parent
 
@@ -319,12 +329,15 @@ class Tree:
         reject_if(not_empty=any(self.lookup(user, path).all_snapshots()))
         self.remove(user, path)
 
+    def _must_stay(self, _path):
+        return False
+
     def rmdir(self, user, path):
         check_all(
             lambda: self._parent_to_remove(user, path),
             lambda: reject_if(not_empty=self.lookup(user, path).entries),
             lambda: reject_if(not_empty=self.lookup(user, path).snapshots),
-            lambda: reject_if(not_empty=self.lookup(user, path).markers),
+            lambda: reject_if(not_empty=self._must_stay(path)),
         )
         self.remove(user, path)
 

@@ -52,6 +52,22 @@ class VersionedRunner(Runner):
             interfaces = [it for it in interfaces if it not in self.mounts]
         return interfaces
 
+    def _run_operation(self, operation, *args):
+        if self.state and operation in ("rmdir", "remove_tree"):
+            self._find_unmergeable(args[0])
+        super()._run_operation(operation, *args)
+
+    def _find_unmergeable(self, top):
+        """Merges the shards at and below a directory, as their removal would, and notes those that stay."""
+        self._finish_shard_change()
+        prefixes = {shard["prefix"] for shard in self._shards()}
+        self.tree.unmergeable = {
+            path
+            for path, _ in reversed([*self.tree.lookup(ADMIN, top).walk(top)])
+            if self.admin.remote(path) in prefixes
+            and self.cluster.dfs("shard", "merge", self.admin.remote(path), status=None).returncode
+        }
+
     def _read_back(self, path):
         super()._read_back(path)
         if self.state and path and path[-1] in FILE_NAMES:
@@ -70,8 +86,8 @@ class VersionedRunner(Runner):
         assert b'"retained"' in removal.stderr or (has_snapshots and b'"not_empty"' in removal.stderr), (
             removal
         )
-        if len(path) > 1:
-            above = path[: self.rng.randrange(1, len(path))]
+        if live := [it for it, _ in self.tree.root.walk() if it and it == path[:-1][: len(it)]]:
+            above = self.rng.choice(live)
             self._run_operation("rename", above, ("moved",))
             self._run_operation("purge_tree", above)
         self.check(self.admin, "rename", path, ("moved",))

@@ -33,12 +33,13 @@ class VersionedTree(Tree):
     def __init__(self, root, state):
         self.root = root
         self.state = state  # "enabled", "suspended", "locked", or "retained" with a default retention.
+        self.unmergeable = set()  # The roots of shards that cannot be merged, and so cannot be hidden.
 
     def _parent(self, path):
-        return self.lookup(ADMIN, path[:-1])
+        return self.lookup(ADMIN, path[:-1], with_hidden=True)
 
     def _versions(self, user, path, parent_access=0):
-        parent = self.lookup(user, path[:-1], SEARCH | parent_access)
+        parent = self.lookup(user, path[:-1], SEARCH | parent_access, with_hidden=True)
         latest = parent.entries.get(path[-1]) or parent.markers.get(path[-1])
         return latest.versions() if latest else []
 
@@ -48,9 +49,25 @@ class VersionedTree(Tree):
         parent.markers.pop(name, None)
         if versions:
             latest = versions[0]
-            latest.closed_dirs = ()
+            latest.closed_dirs, latest.replaced_depth = (), None
             latest.history = versions[:0:-1]
             (parent.entries if latest.data else parent.markers)[name] = latest
+        for depth in reversed(range(1, len(path))):
+            above = self._parent(path[:depth])
+            hidden = above.hidden.get(path[depth - 1])
+            if hidden and hidden.entries:
+                above.entries[path[depth - 1]] = above.hidden.pop(path[depth - 1])
+            elif hidden and not (hidden.markers or hidden.hidden):
+                del above.hidden[path[depth - 1]]
+                # It may be in the trash now, in front of these. So no step undeletes them.
+                above.trash = [row for row in above.trash if row[0] != path[depth - 1]]
+
+    def _check_revealing(self, user, path):
+        """Rejects a user who may not bring back the hidden directories above a path."""
+        for depth in range(1, len(path)):
+            above = self._parent(path[:depth])
+            may_create = above.allows(user, WRITE) or self.root.is_owned_by(user)
+            reject_if(denied=path[depth - 1] in above.hidden and not may_create)
 
     def _may_erase(self, user, path, *versions):
         owns_all = all(it.owner == user or (not it.data and it.author == user) for it in versions)
@@ -60,6 +77,7 @@ class VersionedTree(Tree):
         new.author, new.is_held, new.is_held_by_admin = user, False, False
         if older and older[0].data:
             older[0].closed_dirs = self._closed_dirs(path)
+            older[0].replaced_at = path
         versions = [new, *older]
         new.retention = ("governance", 0) if new.data and self.state == "retained" else None
         new.is_null = replaces_null and self.state == "suspended"
@@ -85,7 +103,12 @@ class VersionedTree(Tree):
         ]
 
     def read_version(self, user, path, age):
-        versions = self._versions(user, path)
+        versions = self._versions(ADMIN, path)
+        is_kept_open = versions[age].replaced_depth and versions[age].passes_closed_dirs(user)
+        end = (
+            versions[age].replaced_depth if is_kept_open and versions[age].replaced_at == path else len(path)
+        )
+        self.lookup(user, path[: end - 1], SEARCH, with_hidden=True)
         reject_if(denied=not _may_read(user, versions, versions[age]))
         return versions[age].data
 
@@ -102,11 +125,39 @@ class VersionedTree(Tree):
         self._parent_to_create(user, path)
         self._push(user, path, File(owner or user, mode, data), self._versions(user, path))
 
+    def mkdir(self, user, path, mode):
+        parent = self._parent_to_create(user, path)
+        directory = parent.hidden.get(path[-1]) or Directory(user, mode)
+        if (directory.owner, directory.mode) != (user, mode):
+            self._keep_rights(path, directory)
+        directory.owner, directory.mode = user, mode
+        parent.hidden.pop(path[-1], None)
+        parent.entries[path[-1]] = directory
+
+    def _keep_rights(self, top, directory):
+        """Makes the old versions below a hidden directory record its mode, and those of the others there."""
+        for rest, latest in directory.histories():
+            path = (*top, *rest)
+            for version in filter(lambda it: it.data, latest.history):
+                is_in_place = version.replaced_at == path
+                end = (is_in_place and version.replaced_depth) or len(path)
+                dirs = [self._parent(path[: depth + 1]) for depth in range(len(top), end)]
+                version.closed_dirs += tuple((it.owner, it.mode) for it in dirs if it.mode & 0o011 != 0o011)
+                version.replaced_depth = min(len(top), end) if is_in_place else None
+
     # --- Removals ---
 
+    def _must_stay(self, path):
+        return path in self.unmergeable and any(self.lookup(ADMIN, path).histories())
+
     def remove(self, user, path):
-        if isinstance(self._parent_to_remove(user, path).entries[path[-1]], File):
+        parent = self._parent_to_remove(user, path)
+        entry = parent.entries[path[-1]]
+        if isinstance(entry, File):
             self._add_marker(user, path)
+        elif any(entry.histories()):
+            entry.has_quota = entry.has_policy = False
+            parent.hidden[path[-1]] = parent.entries.pop(path[-1])
         else:
             super().remove(user, path)
 
@@ -121,11 +172,15 @@ class VersionedTree(Tree):
 
     def remove_tree(self, user, path):
         for below, entry in reversed([*self.lookup(user, path).walk(path)]):
-            if isinstance(entry, File) or not (entry.entries or entry.markers):
+            if isinstance(entry, File) or not (entry.entries or self._must_stay(below)):
                 self.remove(user, below)
 
     def undelete(self, user, path):
-        parent, versions = self._parent_to_create(user, path), self._versions(user, path)
+        parent, versions = self._parent_to_create(user, path, with_hidden=True), self._versions(user, path)
+        self._check_revealing(user, path)
+        if path[-1] in parent.hidden:
+            parent.entries[path[-1]] = parent.hidden.pop(path[-1])
+            return
         file = next((it for it in versions if it.data), None)
         if not file:
             reject_if(not_found=all(name != path[-1] for name, _, _ in parent.trash))
@@ -150,6 +205,8 @@ class VersionedTree(Tree):
             previous = versions[1]
             mode = previous.mode & (erased.mode if previous.id is erased.id else 0o777)
             self._check_reinstatement(user, path, previous, mode)
+            if previous.data:
+                self._check_revealing(user, path)
         _drop(versions, age)
         self._store(path, versions)
 

@@ -2,7 +2,7 @@
 
 from e2e.harness import random_bytes
 
-from .tree import Directory, File
+from .tree import ADMIN, Directory, File
 from .versioned_tree import YEARS
 
 CHUNK_BYTES = 64 << 10
@@ -232,6 +232,13 @@ class VersionedWorkload(Workload):
         if self.rng.random() < 0.2:
             return super().undelete()
         return [self.choose([path for path, latest in self.tree.root.histories() if not latest.data])]
+
+    def rename(self):
+        """Avoids the names of hidden directories, which the root of a shard cannot take."""
+        source, target = super().rename()
+        if target[-1] in self.tree.lookup(ADMIN, target[:-1]).hidden:
+            raise NoCandidate
+        return [source, target]
 
     def erase(self):
         return [*self.version(), self.choose([False, True])]

@@ -124,7 +124,7 @@ impl<'a> NameRestore<'a> {
             .versions(self.versions.path, ReadLevel::Linearizable)
             .await
         {
-            Err(error) if error.code == Code::NotFound || error.is(Reason::IsDir) => Vec::new(),
+            Err(error) if error.code == Code::NotFound || is_other_kind(&error) => Vec::new(),
             found => found?,
         };
         let latest = found.first().cloned();
@@ -407,4 +407,12 @@ async fn source_file_of(file: &FileInfo, history: &RestoreHistory) -> Result<Opt
         }
     }
     Ok(None)
+}
+
+/// Returns whether a directory has the name, or a file that of a hidden ancestor which a dry run has not made.
+fn is_other_kind(error: &Error) -> bool {
+    matches!(
+        error.reason,
+        Some(Reason::IsDir | Reason::AncestorNotDir { .. })
+    )
 }

@@ -385,7 +385,7 @@ impl VersionWriter<'_> {
             RestoreContent::File(_) => {
                 PendingWrite::embedded(target, precondition, self.read_shared(entry).await?)
             }
-            RestoreContent::Deleted | RestoreContent::Dir(..) => PendingWrite {
+            RestoreContent::Deleted(_) | RestoreContent::Dir(..) => PendingWrite {
                 body: Body::Edit(Vec::new()),
                 ..PendingWrite::embedded(target, precondition, Bytes::new())
             },

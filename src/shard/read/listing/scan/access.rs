@@ -9,7 +9,7 @@ use dfs_proto::{ScanMode, ScanRequest};
 pub(super) fn action_of(mode: ScanMode) -> Action {
     match mode {
         ScanMode::Keys => Action::List,
-        ScanMode::Versions { .. } => Action::ListVersions,
+        ScanMode::Versions { .. } | ScanMode::Subdirs => Action::ListVersions,
     }
 }
 

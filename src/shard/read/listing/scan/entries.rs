@@ -9,7 +9,7 @@ use crate::schema::keys;
 use crate::schema::records::{Entry, decode};
 use dfs_core::error::Result;
 use dfs_core::limits::NAME_BYTES_MAX;
-use dfs_core::types::Inode;
+use dfs_core::types::{Inode, Name};
 use dfs_store::KeyspaceRead;
 use std::collections::VecDeque;
 
@@ -56,7 +56,13 @@ impl OrderedEntries {
     ) -> Result<Option<(String, Entry)>> {
         let position = &position[..position.len().min(NAME_BYTES_MAX + 1)];
         if self.unread.is_none() {
-            *records_left = records_left.saturating_sub(self.hold_prefixes(view, position)?);
+            let find = |name: &Name| {
+                view.get(&keys::entry(self.dir, name))?
+                    .as_deref()
+                    .map(decode)
+                    .transpose()
+            };
+            self.held = dirs_before(position, records_left, find)?;
         }
         loop {
             if self.buffered.is_empty() && !self.is_exhausted {
@@ -71,26 +77,6 @@ impl OrderedEntries {
                 None => return Ok(self.held.pop()),
             }
         }
-    }
-
-    /// Holds back the directories that are stored before a position, but have keys at or after it.
-    /// Returns the number of lookups.
-    fn hold_prefixes(&mut self, view: &dyn KeyspaceRead, position: &[u8]) -> Result<usize> {
-        let mut lookups = 0;
-        for (len, byte) in position.iter().enumerate() {
-            if *byte <= b'/' && len > 0 {
-                lookups += 1;
-                let row = self.row(&position[..len]);
-                let entry: Option<Entry> = view.get(&row)?.map(|raw| decode(&raw)).transpose()?;
-                if let Some(dir) = entry.filter(|entry| entry.file().is_none()) {
-                    self.held.push((format!("{}/", keys::name_of(&row)?), dir));
-                }
-            }
-            if *byte == b'/' {
-                break;
-            }
-        }
-        Ok(lookups)
     }
 
     /// Reads the next entries that are not stored before the position.
@@ -121,4 +107,28 @@ impl OrderedEntries {
     fn row(&self, name: &[u8]) -> Vec<u8> {
         [&keys::rows_of(keys::ENTRIES, self.dir)[..], name].concat()
     }
+}
+
+/// Returns the directories that are stored before a position, but have keys at or after it, each as
+/// `name/`. Subtracts its calls of `find` from `records_left`.
+pub(super) fn dirs_before(
+    position: &[u8],
+    records_left: &mut usize,
+    find: impl Fn(&Name) -> Result<Option<Entry>>,
+) -> Result<Vec<(String, Entry)>> {
+    let mut dirs = Vec::new();
+    for (len, byte) in position.iter().enumerate().take(NAME_BYTES_MAX + 1) {
+        if *byte <= b'/'
+            && let Ok(name) = std::str::from_utf8(&position[..len])
+            && let Ok(name) = Name::parse(name)
+        {
+            *records_left = records_left.saturating_sub(1);
+            let dir = find(&name)?.filter(|entry| entry.file().is_none());
+            dirs.extend(dir.map(|dir| (format!("{name}/"), dir)));
+        }
+        if *byte == b'/' {
+            break;
+        }
+    }
+    Ok(dirs)
 }

@@ -8,13 +8,16 @@
 //! - `entries`: the entries of one directory, in the order of their keys.
 //! - `names`: those entries, merged with the delete markers.
 //! - `ranges`: where the keys of another name range begin.
+//! - `subdirs`: the scan that lists directories instead.
 
 mod access;
 mod entries;
 mod names;
 mod ranges;
+mod subdirs;
 
 use crate::read::decisions::{PathAccess, VersionAccess, path_in};
+use crate::read::history::is_hidden;
 use crate::read::paths::{LookupResult, UserView, inside};
 use crate::read::records::{dir_record, header, partial_layout, prefix};
 use crate::schema::keys;
@@ -75,6 +78,10 @@ impl UserView<'_> {
 
     /// Like [`scan`](Self::scan), in either mode.
     pub fn scan_as(&self, request: &ScanRequest, mode: ScanMode) -> Result<ScanPage> {
+        if mode == ScanMode::Subdirs {
+            let prefix = path_in(request.bucket.as_str(), "");
+            return self.subdirs(request, details_of(request, mode, &prefix), RECORDS_MAX);
+        }
         self.scan_assuming(request, mode, RECORDS_MAX, false)
     }
 
@@ -118,7 +125,10 @@ impl UserView<'_> {
         let base = if is_below_top { root } else { top };
         let prefix = path_in(request.bucket.as_str(), &request.prefix);
         let details = details_of(request, mode, &prefix);
-        let (way, found) = self.walk(&base)?;
+        let (way, found) = match mode {
+            ScanMode::Keys => self.walk(&base)?,
+            _ => self.walk_history(&base, true)?,
+        };
         let access = self.after(&base, &way).with(details);
         let (inode, record) = match found {
             Ok(LookupResult::Dir { inode, record }) => (inode, record),
@@ -293,6 +303,7 @@ impl KeyWalk<'_> {
         if record.is_key(self.are_ranges_empty)
             && !self.key.is_empty()
             && self.key.as_bytes() >= &self.position[..]
+            && (self.mode == ScanMode::Keys || !is_hidden(self.seen.view, inode, &record)?)
         {
             self.emit(ScanEntry::Marker(record.into_shown_attrs()));
         }
