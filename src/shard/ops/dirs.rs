@@ -11,7 +11,7 @@ use crate::state::intents::ensure_no_intent;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, changelog, entries, permission, tags};
-use crate::versioning::{hidden_dirs, markers, takeover, tree};
+use crate::versioning::{hidden_dirs, markers, name_reuse, tree};
 use dfs_access::{Action, Details, Rule, SET_GID, STICKY, Subject};
 use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Precondition};
@@ -134,7 +134,7 @@ pub(crate) fn create(
     let created = LoggedChange::Created(Kind::Dir);
     let stamp = changelog::record(batch, caller, id, location, created);
     if let Some(hidden) = markers::find_dir_at(batch, location)? {
-        return takeover::recreate(batch, stamp, location, &hidden, record);
+        return name_reuse::recreate(batch, stamp, location, &hidden, record);
     }
     entries::create_dir(batch, stamp, inode, record)?;
     let entry = Entry::Dir { inode, id };

@@ -18,8 +18,8 @@ use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, junctions, trash};
 use crate::transfer::staging;
+use crate::versioning::name_reuse;
 use crate::versioning::renames::RenameCheck;
-use crate::versioning::takeover;
 use dfs_core::error::{Invalid, Reason, Result, VersioningReason};
 use dfs_core::types::{Kind, Name, Replacement, TxnId};
 use dfs_proto::{Effect, Op, OpOutput, OpResult};
@@ -169,7 +169,7 @@ fn apply_half(
         }
         Some(replaced) => remove::discard_replaced(batch, caller, &location, replaced.entry)?,
     }
-    takeover::after_rename(batch, caller, &location)?;
+    name_reuse::after_rename(batch, caller, &location)?;
     Ok(output)
 }
 

@@ -15,8 +15,8 @@ use crate::state::settings;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::usage::Direction;
 use crate::state::{entries, junctions};
+use crate::versioning::name_reuse;
 use crate::versioning::renames::RenameCheck;
-use crate::versioning::takeover;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, OverwriteRule, Precondition, Replacement};
 use dfs_proto::{Effect, OpOutput};
@@ -130,7 +130,7 @@ fn move_entry(
         Some(other) if replace == Replacement::Exchange => {
             link(batch, stamp, &source, None, &other.entry)?;
             links::after_rename(batch, caller, &source, &other.entry)?;
-            takeover::after_rename(batch, caller, &source)?;
+            name_reuse::after_rename(batch, caller, &source)?;
         }
         Some(replaced) => {
             // A directory without entries may have uploads.
@@ -138,7 +138,7 @@ fn move_entry(
             remove::discard_replaced(batch, caller, &target, replaced.entry)?;
         }
     }
-    takeover::after_rename(batch, caller, &target).map_err(OpError::at_target)?;
+    name_reuse::after_rename(batch, caller, &target).map_err(OpError::at_target)?;
     Ok(links::after_rename(batch, caller, &target, &moved.entry)?)
 }
 

@@ -13,7 +13,7 @@
 //! - `chain`: reads and changes the versions of one name, in either kind of row.
 //! - `markers`: stores marker rows.
 //! - `hidden_dirs`: keeps a removed directory for the history below it.
-//! - `takeover`: gives that history to the next directory of its name.
+//! - `name_reuse`: gives that history to the next directory of its name.
 //! - `supersede`: adds a version or a delete marker.
 //! - `object_lock`: sets and checks retentions and legal holds.
 //! - `renames`: what may be renamed.
@@ -26,10 +26,10 @@ pub(crate) mod chain;
 pub(crate) mod gains;
 pub(crate) mod hidden_dirs;
 pub(crate) mod markers;
+pub(crate) mod name_reuse;
 pub(crate) mod object_lock;
 pub(crate) mod renames;
 pub(crate) mod rights;
 pub(crate) mod supersede;
-pub(crate) mod takeover;
 pub(crate) mod tree;
 mod walk;

@@ -9,9 +9,7 @@
 //!
 //! - `handover`: passes all of it to another process
 //! - `attrs`: the attributes of open files, for the handlers in `namespace`
-//! - `open`: open and create; `close`: flush, fsync, release and the unmount
-//! - `second_attempt`: calls that the kernel repeats after ESTALE
-//! - `unknown_caller`: opens from outside the mount's pid namespace
+//! - `open/`: open and create; `close`: flush, fsync, release and the unmount
 //! - `timer`: commits files that stay open; `due`: when
 //! - `reclaim`: takes expired locks again; `removed`: files that another client has removed
 //! - `versioning`: carries open files over to a copy; rejects writers below a default retention
@@ -42,10 +40,8 @@ mod reclaim;
 mod removed;
 mod retries;
 mod save;
-mod second_attempt;
 mod table;
 mod timer;
-mod unknown_caller;
 mod versioning;
 
 pub use handover::SavedFiles;

@@ -22,7 +22,7 @@ use dfs_access::{Permissions, Superseded};
 use dfs_core::error::{Result, VersioningReason};
 use dfs_core::types::{Inode, Kind};
 
-/// Names and old versions whose rights one takeover records: a quarter of the work budget.
+/// Names and old versions whose rights one operation records: a quarter of the work budget.
 const RECORDED_MAX: u64 = 5_000;
 /// Rows of hidden directories that one rename reads and moves: a quarter of the work budget.
 const MOVED_ROWS_MAX: usize = 2_000;

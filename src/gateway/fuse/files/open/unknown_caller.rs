@@ -8,10 +8,10 @@ use std::time::Duration;
 use fuser::Errno;
 use tokio::time::sleep;
 
-use super::file::OpenFile;
-use super::table::Files;
 use crate::attr::Stat;
 use crate::errno::{self, Result};
+use crate::files::file::OpenFile;
+use crate::files::table::Files;
 
 impl Files {
     /// Fails with ESTALE if the kernel may have checked an open that `arrived` then against other

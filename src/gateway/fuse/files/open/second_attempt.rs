@@ -6,10 +6,10 @@ use dfs_client::Reason;
 use dfs_client::types::{FileId, Kind, Name};
 use fuser::Errno;
 
-use super::retries::Lookup;
-use super::table::Files;
 use crate::attr::Stat;
 use crate::errno::{self, Result};
+use crate::files::retries::Lookup;
+use crate::files::table::Files;
 use crate::inodes::{Known, LookedUp};
 use crate::kernel::Caller;
 

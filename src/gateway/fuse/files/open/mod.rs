@@ -1,4 +1,10 @@
 //! Opens and creates files.
+//!
+//! - `second_attempt`: calls that the kernel repeats after ESTALE
+//! - `unknown_caller`: opens from outside the mount's pid namespace
+
+mod second_attempt;
+mod unknown_caller;
 
 use std::ffi::OsStr;
 use std::sync::Arc;
@@ -8,12 +14,12 @@ use dfs_client::types::{DfsPath, FileId, Name};
 use dfs_client::{Code, FileHandle, Follow, Reason, Refreshed};
 use fuser::{Errno, FopenFlags, OpenFlags};
 
-use super::file::{Home, OpenFile};
-use super::io::ContentChange;
-use super::retries::{Attempt, FirstAttempt, Newest};
-use super::table::{Descriptor, Files, Use};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
+use crate::files::file::{Home, OpenFile};
+use crate::files::io::ContentChange;
+use crate::files::retries::{Attempt, FirstAttempt, Newest};
+use crate::files::table::{Descriptor, Files, Use};
 use crate::inodes::{Known, is_in_snapshots};
 use crate::kernel::{Caller, Entry, Opened};
 
@@ -178,7 +184,7 @@ impl Files {
     }
 
     /// Runs a request that opens a file, and records what it shows.
-    pub(super) async fn newest(
+    async fn newest(
         &self,
         open: impl Future<Output = dfs_client::Result<FileHandle>>,
     ) -> dfs_client::Result<Newest> {
