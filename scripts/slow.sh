@@ -2,11 +2,12 @@
 # Runs the slow suite: the tests that scripts/check.sh leaves out. It takes hours, and needs root and
 # micromamba for some tests.
 #
-# Usage: scripts/slow.sh [rust [NAME...] | models | e2e [PATH...]]
+# Usage: scripts/slow.sh [rust [NAME...] | models | e2e [PATH...] | container]
 #
-#   rust     only the Rust tests, which are in modules named `slow`; with NAME, those that contain it
-#   models   only the models of a shard, with more cases than scripts/check.sh tries
-#   e2e      only the end-to-end tests, which are marked `slow`; PATH is as for tests/e2e/run.sh
+#   rust       only the Rust tests, which are in modules named `slow`; with NAME, those that contain it
+#   models     only the models of a shard, with more cases than scripts/check.sh tries
+#   e2e        only the end-to-end tests, which are marked `slow`; PATH is as for tests/e2e/run.sh
+#   container  only all mount tests, with each mount in a pid namespace of its own
 . "$(dirname "$0")/lib.sh"
 . scripts/setup.sh
 create_work_dir
@@ -14,15 +15,18 @@ create_work_dir
 rust() { step nextest --filterset 'test(slow::)' "$@"; }
 models() { PROPTEST_CASES=128 step nextest --filterset 'package(dfs-shard) & test(/model::|comparison::|_agree_with_/)'; }
 e2e() { step tests/e2e/run.sh "$@" -m slow; }
+container() { MOUNT_PID_NAMESPACE=1 step tests/e2e/run.sh mount; }
 
 case ${1:-} in
     rust) rust "${@:2}" ;;
     models) models ;;
     e2e) e2e "${@:2}" ;;
+    container) container ;;
     '')
         rust
         models
         e2e
+        container
         ;;
     *) usage_error ;;
 esac

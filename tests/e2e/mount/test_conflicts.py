@@ -1,6 +1,7 @@
 """Files that are open on one mount while another changes them."""
 
 import contextlib
+import errno
 import json
 import mmap
 import os
@@ -196,12 +197,12 @@ def test_a_strict_mount_reads_no_old_page_after_an_edit(a, new_mount, count, gro
             assert len(os.pread(reader, 2 * size, 0)) == size
 
 
-def test_two_generations_that_are_open_at_once_do_not_mix(a, b):
+def test_two_generations_that_are_open_at_once_do_not_mix(cluster, remote, a, b):
     old, new = random_bytes(600_000, 1), random_bytes(700_000, 2)
     (a / "f").write_bytes(old)
     with opened(b / "f", os.O_RDONLY) as first:
         assert os.read(first, 10) == old[:10]
-        (a / "f").write_bytes(new)
+        cluster.dfs("put", "-", f"{remote}/f", input=new)
         with opened(b / "f", os.O_RDONLY) as second:
             assert os.pread(second, 10**6, 0) == new
             assert os.pread(first, 10**6, 0) == old
@@ -212,13 +213,19 @@ def test_two_generations_that_are_open_at_once_do_not_mix(a, b):
 
 @pytest.mark.parametrize("by_rename", [False, True])
 @pytest.mark.parametrize("count", [6, pytest.param(300, marks=pytest.mark.slow)])
-def test_readers_of_a_file_that_keeps_being_replaced_get_no_error(a, b, by_rename, count):
+def test_readers_of_a_file_that_keeps_being_replaced_get_one_content(a, b, by_rename, count):
+    """A rewrite with `O_TRUNC` makes open descriptors stale, but fails no `open`."""
     (a / "f").write_bytes(b"\0")
     done = threading.Event()
 
     def read():
         while not done.is_set():
-            content = (b / "f").read_bytes()
+            with open(b / "f", "rb") as file:
+                try:
+                    content = file.read()
+                except OSError as error:
+                    assert error.errno == errno.ESTALE and not by_rename
+                    continue
             assert content == content[:1] * (content[0] + 1)
 
     readers = [background(read) for _ in range(3)]

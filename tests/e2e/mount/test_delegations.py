@@ -289,6 +289,18 @@ def test_a_conflict_in_the_queue_is_rescued_with_its_dependants_and_the_mount_go
     assert "mkdir /dir; create /dir/inner; write /dir/inner" in mount.log() and "remove /old" in mount.log()
 
 
+def test_a_lost_change_still_fails_its_fsync_after_a_takeover(cluster, new_mount):
+    mount = new_mount("--write-behind", cluster=cluster)
+    with queueing(cluster, mount):
+        (mount.path / "file").write_text("mine")
+    cluster.dfs("put", "-", "/file", input=b"theirs")
+    mount.process.send_signal(signal.SIGCONT)
+    until(lambda: list(mount.path.glob("file.conflict-*")), "the content is saved")
+    mount.take_over()
+    assert errno_of(sync, mount.path / "file") == "EIO"
+    sync(mount.path / "file")
+
+
 def test_a_file_whose_queued_content_was_refused_does_not_replace_a_good_one(cluster, new_mount):
     mount = new_mount("--write-behind", cluster=cluster)
     (mount.path / "good").write_text("good")
