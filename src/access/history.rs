@@ -20,9 +20,6 @@ pub struct Superseded {
     pub path_hash: [u8; 8],
     /// A Deny on reading covered that path, for some user.
     pub was_denied: bool,
-    /// The ancestors from this depth on have replaced those that were removed above it. At its path they do
-    /// not keep a reader out, because `closed_dirs` has the removed ones. `None`: none was replaced.
-    pub replaced_depth: Option<u16>,
 }
 
 impl Extension for Superseded {
@@ -35,7 +32,6 @@ impl Superseded {
         closed_dirs: None,
         path_hash: [0; 8],
         was_denied: true,
-        replaced_depth: None,
     };
 
     /// Describes a path as it is now. Adds the work of matching policies to `steps`.
@@ -53,27 +49,18 @@ impl Superseded {
             closed_dirs: closed_dirs(ancestors.restricted.iter().map(|(_, dir)| dir)),
             path_hash: hash_of(path),
             was_denied,
-            replaced_depth: None,
         }
     }
 
-    /// Returns the record for a version at `path` whose ancestors from `depth` on are being replaced.
-    pub fn without_dirs_from(&self, depth: usize, path: &str, ancestors: &Ancestors) -> Superseded {
-        let end = self.replaced_at(path).unwrap_or(usize::MAX);
+    /// Returns the record for a version whose ancestors from `depth` on are being replaced.
+    pub fn without_dirs_from(&self, depth: usize, ancestors: &Ancestors) -> Superseded {
         let removed = ancestors.restricted.iter();
-        let removed = removed.filter(|(at, _)| (depth..end).contains(at));
+        let removed = removed.filter(|(at, _)| *at >= depth);
         let with_removed = |dirs: &Vec<_>| closed_dirs(dirs.iter().chain(removed.map(|it| &it.1)));
         Superseded {
             closed_dirs: self.closed_dirs.as_ref().and_then(with_removed),
-            replaced_depth: (!self.has_moved(path)).then_some(depth.min(end) as u16),
             ..*self
         }
-    }
-
-    /// Returns [`replaced_depth`](Self::replaced_depth) if it applies at this path.
-    pub(crate) fn replaced_at(&self, path: &str) -> Option<usize> {
-        let depth = self.replaced_depth.filter(|_| !self.has_moved(path));
-        depth.map(usize::from)
     }
 
     /// Returns whether it keeps out some user whom the rules of the file's present path could admit.

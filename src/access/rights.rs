@@ -29,14 +29,7 @@ impl Rights<'_> {
         let is_own_upload =
             matches!(self.target.subject, Subject::Upload(uid) if uid == self.user.uid);
         if !(is_own_upload && matches!(action, Action::AbortUpload | Action::ListParts)) {
-            let end = self.replaced_depth(action).unwrap_or(usize::MAX);
-            for (depth, dir) in self
-                .target
-                .ancestors
-                .restricted
-                .iter()
-                .filter(|it| it.0 < end)
-            {
+            for (depth, dir) in &self.target.ancestors.restricted {
                 let denial = Reason::NoSearchPermission {
                     depth: *depth as u16,
                 };
@@ -44,24 +37,6 @@ impl Rights<'_> {
             }
         }
         self.check_at_entry(action)
-    }
-
-    /// Returns the depth from which the ancestors have no say in a read of an old version, because they have
-    /// replaced directories that admitted the user.
-    fn replaced_depth(self, action: Action) -> Option<usize> {
-        let (Subject::OldVersion { file, .. }, Action::ReadVersion | Action::ReadTags) =
-            (self.target.subject, action)
-        else {
-            return None;
-        };
-        let record = file.attrs.extensions.get::<Superseded>()?;
-        let path = self.target.path;
-        let depth = record.replaced_at(path);
-        depth.filter(|_| record.admits(path, |dir| self.may_search(dir)))
-    }
-
-    fn may_search(self, dir: &Permissions) -> bool {
-        self.is(dir.uid) || dir.admit(self.user, SEARCH)
     }
 
     /// Checks an action for a user who has reached the entry.
@@ -238,7 +213,7 @@ impl Rights<'_> {
 
     /// Checks that the user could reach an old version where it was superseded.
     fn pass_former_path(self, file: &FileInfo) -> Result<(), Verdict> {
-        let may_search = |dir: &Permissions| self.may_search(dir);
+        let may_search = |dir: &Permissions| self.is(dir.uid) || dir.admit(self.user, SEARCH);
         let record = file.attrs.extensions.get::<Superseded>();
         if self.is(file.attrs.uid)
             || record.is_none_or(|it| it.admits(self.target.path, may_search))

@@ -60,8 +60,6 @@ struct BackupSuperseded {
     path_hash: Hex<8>,
     #[serde(default, skip_serializing_if = "is_false")]
     was_denied: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    replaced_depth: Option<u16>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,7 +138,6 @@ impl From<Superseded> for BackupSuperseded {
             closed_dirs: (record.closed_dirs).map(|dirs| dirs.into_iter().map(encode).collect()),
             path_hash: Hex(record.path_hash),
             was_denied: record.was_denied,
-            replaced_depth: record.replaced_depth,
         }
     }
 }
@@ -162,7 +159,6 @@ impl BackupSuperseded {
             closed_dirs: dirs.and_then(|dirs| dirs.iter().map(decode).collect()),
             path_hash: self.path_hash.0,
             was_denied: self.was_denied,
-            replaced_depth: self.replaced_depth,
         };
         if record.is_within_limit() {
             record

@@ -56,7 +56,7 @@ pub enum VersioningReason {
     NoPlaceForVersion,
     /// `ENOTEMPTY`: the directory holds only history, but is a shard's root or has settings that govern it.
     CannotHide,
-    /// A hidden directory has too many versions to record that it has kept some user out.
+    /// A hidden directory has kept some user out, and its versions cannot record that.
     WouldOpenHistory,
 }
 
@@ -133,12 +133,12 @@ impl VersioningReason {
             }
             V::HasVersions => "the directory holds versions or delete markers",
             V::CannotHide => {
-                "the directory holds delete markers, and sets versioning, is a bucket or is the root \
-                 of a shard that cannot be merged"
+                "the directory holds delete markers, and sets versioning or a ceiling, is a bucket or \
+                 is the root of a shard that cannot be merged"
             }
             V::WouldOpenHistory => {
-                "other permissions could open the many old versions below a removed directory of \
-                 this name"
+                "other permissions could open the old versions below a removed directory of this \
+                 name"
             }
             V::NameHasVersions => "the name has a delete marker without a version",
             V::TooManyVersions => {
@@ -186,7 +186,7 @@ impl VersioningReason {
             V::HasVersions => "`dfs rm -r --purge` erases them for good",
             V::CannotHide => "rename it, or erase them for good with `dfs rm -r --purge`",
             V::WouldOpenHistory => {
-                "bring it back with `dfs undelete`, or erase them with `dfs rm -r --purge`"
+                "use its owner, group and mode, or another name; `dfs undelete` brings it back"
             }
             V::NameHasVersions => "erase the marker first with `dfs rm --purge`",
             V::TooManyVersions => "erase some with `dfs rm --version`, or with a lifecycle rule",

@@ -12,7 +12,7 @@ use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, changelog, entries, permission, tags};
 use crate::versioning::{hidden_dirs, markers, name_reuse, tree};
-use dfs_access::{Action, Details, Rule, SET_GID, STICKY, Subject};
+use dfs_access::{Action, Details, Permissions, Rule, SET_GID, STICKY, Subject};
 use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Precondition};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
@@ -134,7 +134,7 @@ pub(crate) fn create(
     let created = LoggedChange::Created(Kind::Dir);
     let stamp = changelog::record(batch, caller, id, location, created);
     if let Some(hidden) = markers::find_dir_at(batch, location)? {
-        return name_reuse::recreate(batch, stamp, location, &hidden, record);
+        return name_reuse::recreate(batch, caller, stamp, location, &hidden, record);
     }
     entries::create_dir(batch, stamp, inode, record)?;
     let entry = Entry::Dir { inode, id };
@@ -164,9 +164,14 @@ pub(crate) fn restore_hidden(
         return reject(VersioningReason::NotVersioned);
     }
     let found = resolve::find(batch, location.parent, &location.name)?;
-    if found.is_some_and(|found| found.entry.kind() == Kind::Dir)
-        || markers::find_dir_at(batch, location)?.is_some()
-    {
+    let live = found.map(|it| it.entry).filter(|it| it.kind() == Kind::Dir);
+    let hidden = markers::find_dir_at(batch, location)?.map(|it| it.row.entry);
+    if let Some(present) = live.or(hidden) {
+        let make = |batch: &mut WriteBatch<'_>| {
+            Ok(new_record(batch, caller, location, changes, origin, None))
+        };
+        let (_, record) = batch.keep_if(make, |_| false)??;
+        ensure_as_closed(batch, &present, &(&record.attrs).into())?;
         return Ok(OpOutput::UNCHANGED);
     }
     let (inode, record) = new_record(batch, caller, location, changes, origin, None)?;
@@ -180,6 +185,27 @@ pub(crate) fn restore_hidden(
     let output = entry.output(Effect::Changed);
     hidden_dirs::insert(batch, caller, location, entry)?;
     Ok(output)
+}
+
+/// Rejects a directory that may admit a user whom `wanted` keeps out.
+fn ensure_as_closed(
+    batch: &mut WriteBatch<'_>,
+    dir: &Entry,
+    wanted: &Permissions,
+) -> StepResult<()> {
+    let present = match *dir {
+        Entry::Dir { inode, .. } => (&batch.dir(inode)?.attrs).into(),
+        // Another shard has its permissions.
+        _ => Permissions {
+            mode: 0o777,
+            acl: None,
+            ..*wanted
+        },
+    };
+    if *wanted != present && !wanted.admits_all_searchers_of(&present) {
+        return reject(VersioningReason::WouldOpenHistory);
+    }
+    Ok(())
 }
 
 /// Returns an unused inode, and the record of a new directory at a location.

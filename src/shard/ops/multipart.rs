@@ -19,6 +19,7 @@ use crate::state::resolve::{self, EntryLocation};
 use crate::state::tags;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::usage::Scope;
+use crate::versioning::hidden_dirs;
 use bytes::Bytes;
 use dfs_access::policy::Fact;
 use dfs_access::{Action, Details, Subject};
@@ -273,7 +274,9 @@ fn find(
                 Reason::NoSuchAncestor { .. } | Reason::AncestorNotDir { .. }
             ) =>
         {
-            None
+            // An upload in a hidden directory still uses quota.
+            let hidden = hidden_dirs::follow(batch, &op.path)?;
+            hidden.filter(|it| is_abort && it.depth() == op.path.depth())
         }
         located => located?,
     };

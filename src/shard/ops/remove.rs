@@ -168,6 +168,7 @@ fn purge_hidden_dir(
     let entry = &hidden.row.entry;
     access::unlink(batch, caller, location, entry)?;
     object_lock::ensure_none_in(batch, caller.wall, entry)?;
+    access::purge(batch, caller, location, entry)?;
     let path = &location.absolute_path();
     match tree::ensure_may_remove(batch, caller, path, location.ancestors(), entry) {
         Err(OpError::Rejected(why)) if why.reason == Reason::NotOwnerOfTree => {

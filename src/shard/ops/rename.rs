@@ -130,7 +130,6 @@ fn move_entry(
         Some(other) if replace == Replacement::Exchange => {
             link(batch, stamp, &source, None, &other.entry)?;
             links::after_rename(batch, caller, &source, &other.entry)?;
-            name_reuse::after_rename(batch, caller, &source)?;
         }
         Some(replaced) => {
             // A directory without entries may have uploads.

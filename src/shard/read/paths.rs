@@ -17,7 +17,7 @@ use crate::state::intents::has_path;
 use crate::state::permission::ancestors_of_root;
 use crate::state::resolve::{self, strip_shard_prefix};
 use crate::state::snapshots::home;
-use crate::state::write_batch::{WriteBatch, has_intents};
+use crate::state::write_batch::{ResolvedDir, WriteBatch, has_intents};
 use dfs_access::{
     Action, Ancestors, Bucket, Details, Permissions, SettingsStart, Subject, UnderPolicy,
 };
@@ -31,6 +31,7 @@ use dfs_proto::{DirInfo, EntryInfo, FurtherSettings, ScheduleSetting, SubtreeTag
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// The entry that a path resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -387,12 +388,25 @@ pub(super) fn inside(ancestors: &Ancestors, dir: &DirRecord) -> Ancestors {
 /// `busy` while the shard is frozen; `usage` if renames have made the path too long; `corrupt` for
 /// a corrupt record.
 pub fn dir_path(view: &dyn KeyspaceRead, dir: Inode) -> Result<Option<DfsPath>> {
+    path_by(view, dir, resolve::live_dir)
+}
+
+/// Like [`dir_path`], but the directory may be hidden.
+pub(crate) fn history_path(view: &dyn KeyspaceRead, dir: Inode) -> Result<Option<DfsPath>> {
+    path_by(view, dir, resolve::history_dir)
+}
+
+fn path_by(
+    view: &dyn KeyspaceRead,
+    dir: Inode,
+    find: fn(&mut WriteBatch<'_>, Inode) -> Result<Option<Arc<ResolvedDir>>>,
+) -> Result<Option<DfsPath>> {
     let mut batch = WriteBatch::new(view)?;
     if !resolve::is_own(&mut batch, dir)? || !has_path(view)? {
         return Ok(None);
     }
     let prefix = batch.prefix()?;
-    let dir = resolve::live_dir(&mut batch, dir)?;
+    let dir = find(&mut batch, dir)?;
     dir.map(|dir| DfsPath::parse(&format!("{prefix}/{}", dir.path)))
         .transpose()
 }

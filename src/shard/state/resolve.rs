@@ -274,6 +274,15 @@ pub(crate) fn live_dir(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Option<
     steps.map(|steps| walk_down(batch, steps)).transpose()
 }
 
+/// Like [`live_dir`], but it may be hidden.
+pub(crate) fn history_dir(
+    batch: &mut WriteBatch<'_>,
+    dir: Inode,
+) -> Result<Option<Arc<ResolvedDir>>> {
+    let steps = history_steps_to(batch, dir)?.ok();
+    steps.map(|steps| walk_down(batch, steps)).transpose()
+}
+
 /// Resolves the directory at the end of these steps.
 pub(crate) fn walk_down(batch: &mut WriteBatch<'_>, steps: Steps) -> Result<Arc<ResolvedDir>> {
     let mut dir = root_dir(batch)?;

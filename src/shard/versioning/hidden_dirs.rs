@@ -19,7 +19,7 @@ use crate::state::{changelog, entries, permission};
 use crate::versioning::markers;
 use dfs_access::{Action, Details, DirSettings, Subject};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::DfsPath;
+use dfs_core::types::{Ceilings, DfsPath};
 
 /// Returns whether an entry is a directory with delete markers below it, in this shard.
 pub(crate) fn holds_history(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<bool> {
@@ -34,7 +34,10 @@ pub(crate) fn holds_history(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result
 /// Returns whether the versions below a directory depend on its settings, which no other directory of
 /// that name would have.
 pub(crate) fn governs_history(dir: &DirRecord) -> bool {
-    dir.settings.policy.versioning.is_some() || dir.settings.documents.is_some()
+    let policy = &dir.settings.policy;
+    policy.versioning.is_some()
+        || policy.ceilings != Ceilings::NONE
+        || dir.settings.documents.is_some()
 }
 
 /// Removes the entry of a directory that has no entries, and keeps it as a hidden one.

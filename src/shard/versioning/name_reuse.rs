@@ -18,9 +18,9 @@ use crate::versioning::chain::VersionChain;
 use crate::versioning::walk::{Visited, Walk};
 use crate::versioning::{hidden_dirs, markers};
 use bytes::Bytes;
-use dfs_access::{Permissions, Superseded};
-use dfs_core::error::{Result, VersioningReason};
-use dfs_core::types::{Inode, Kind};
+use dfs_access::{Permissions, STICKY, Superseded};
+use dfs_core::error::{Reason, Result, VersioningReason};
+use dfs_core::types::{DirOrigin, Inode, Kind};
 
 /// Names and old versions whose rights one operation records: a quarter of the work budget.
 const RECORDED_MAX: u64 = 5_000;
@@ -30,11 +30,13 @@ const MOVED_ROWS_MAX: usize = 2_000;
 /// Creates a directory with this record in the place of a hidden one, and returns its entry.
 pub(crate) fn recreate(
     batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
     stamp: Stamp,
     location: &EntryLocation,
     hidden: &StoredDeletion,
     record: DirRecord,
 ) -> StepResult<Entry> {
+    ensure_may_take(batch, caller, location, hidden)?;
     keep_rights(batch, location, &hidden.row.entry, (&record.attrs).into())?;
     markers::take(batch, hidden, location.scope())?;
     let inode = hidden.row.entry.inode();
@@ -59,6 +61,7 @@ pub(crate) fn after_rename(
     let Some(found) = found.filter(|found| found.entry.kind() == Kind::Dir) else {
         return Ok(());
     };
+    ensure_may_take(batch, caller, location, &hidden)?;
     let mut rows_left = MOVED_ROWS_MAX;
     let mut pending = vec![(location.clone(), hidden.row.entry.clone(), found.entry)];
     while let Some((at, old, new)) = pending.pop() {
@@ -81,6 +84,25 @@ pub(crate) fn after_rename(
     }
     // It has nothing left but emptied hidden directories, trash and uploads.
     hidden_dirs::discard(batch, caller, hidden, location.scope(), false)?;
+    Ok(())
+}
+
+/// Rejects a caller whom a sticky parent would keep from renaming the hidden directory, as its successor can be.
+fn ensure_may_take(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    hidden: &StoredDeletion,
+) -> StepResult<()> {
+    let parent = location.parent_permissions();
+    let user = caller.actor();
+    let dir = batch.dir(hidden.row.entry.inode())?;
+    let is_foreign = dir.origin != DirOrigin::Implicit
+        && !user.admin
+        && ![dir.attrs.uid, parent.uid].contains(&user.uid);
+    if caller.checked && parent.mode & STICKY != 0 && is_foreign {
+        return reject(Reason::StickyDir);
+    }
     Ok(())
 }
 
@@ -117,8 +139,8 @@ fn occupant(batch: &WriteBatch<'_>, location: &EntryLocation, kind: Kind) -> Res
     Ok(live.or(removed.map(|found| found.row.entry)))
 }
 
-/// Keeps the readers of the versions below the hidden directory `old` what they are, although a directory
-/// with the permissions `new` takes its place. Too many versions pass unchanged, unless that could open them.
+/// Keeps the versions below the hidden directory `old` from gaining readers when a directory with the
+/// permissions `new` takes its place. Too many versions pass unchanged, unless that could open them.
 fn keep_rights(
     batch: &mut WriteBatch<'_>,
     location: &EntryLocation,
@@ -144,9 +166,11 @@ fn keep_rights(
             let Some(record) = file.attrs.extensions.get::<Superseded>() else {
                 continue;
             };
-            let kept = record.without_dirs_from(location.depth(), &name.path, &name.ancestors);
+            let kept = record.without_dirs_from(location.depth(), &name.ancestors);
             if kept != record {
                 file.attrs.extensions.set(&kept);
+                // A backup recognizes an unchanged version by this counter.
+                file.attr_changes += 1;
                 versions::replace_old(batch, chain.inode, file)?;
             }
         }

@@ -62,8 +62,10 @@ impl<'a> RenameCheck<'a> {
             ensure_may_change_parent(caller, &batch.dir(inode)?.settings)?;
         }
         let is_exchange = replace == Replacement::Exchange;
-        // The other entry may be a file, which would take the name of the marker.
-        let meets_marker = is_exchange && markers::find_at(batch, location)?.is_some();
+        // The other entry may be a file, which would take the name of the marker, or a directory.
+        let meets_marker = is_exchange
+            && (markers::find_at(batch, location)?.is_some()
+                || markers::find_dir_at(batch, location)?.is_some());
         let separates_links = entry.is_linked() && !links::is_beside(batch, location, from, to);
         if meets_marker
             || separates_links

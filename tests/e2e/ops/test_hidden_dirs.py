@@ -64,8 +64,8 @@ def test_a_watch_and_a_snapshot_see_a_removal(cluster, s3, bucket, top):
     assert cluster.dfs("cat", f"{top}/.snap/before/d/f").stdout == b"old"
 
 
-@pytest.mark.parametrize(("old", "new", "is_readable"), [("700", "777", False), ("755", "700", True)])
-def test_another_users_directory_neither_opens_nor_closes_it(cluster, s3, bucket, top, old, new, is_readable):
+@pytest.mark.parametrize(("old", "new", "is_readable"), [("700", "777", False), ("755", "775", True)])
+def test_another_users_directory_does_not_open_it(cluster, s3, bucket, top, old, new, is_readable):
     ann, bob, eve = (cluster.login(f"hidden-{name}") for name in ["ann", "bob", "eve"])
     cluster.dfs(*ann, "mkdir", f"{top}/d")
     cluster.dfs(*ann, "put", "-", f"{top}/d/f", input=b"old")
@@ -136,6 +136,74 @@ def test_a_public_version_in_a_hidden_directory_is_reported(cluster, s3, bucket,
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
     assert f"{top}/d/f".encode() in cluster.dfs("access", "--public", top, status=None).stdout
     s3.delete_bucket_policy(Bucket=bucket)
+
+
+def test_a_directory_with_a_ceiling_stays(cluster, s3, bucket, top):
+    put(s3, bucket, "d/f", b"old")
+    cluster.dfs("ceiling", "set", f"{top}/d", "--no-public-access")
+    assert b"stays" in cluster.dfs("rm", "-r", f"{top}/d").stderr
+    assert names(cluster, top) == ["d"]
+
+
+def test_an_upload_in_it_is_listed_and_can_be_aborted(cluster, s3, bucket, top):
+    put(s3, bucket, "d/f", b"old")
+    upload = s3.create_multipart_upload(Bucket=bucket, Key="d/big")["UploadId"]
+    cluster.dfs("rm", "-r", f"{top}/d")
+    assert [it["Key"] for it in s3.list_multipart_uploads(Bucket=bucket)["Uploads"]] == ["d/big"]
+    assert f"{top}/d/big".encode() in cluster.dfs("upload", "ls", top).stdout
+    s3.abort_multipart_upload(Bucket=bucket, Key="d/big", UploadId=upload)
+    assert "Uploads" not in s3.list_multipart_uploads(Bucket=bucket)
+
+
+def test_a_clone_continues_its_history(cluster, s3, bucket, top):
+    for key in ["source/f", "d/f"]:
+        put(s3, bucket, key, key.encode())
+    cluster.dfs("snapshot", "create", f"{top}/source", "s")
+    cluster.dfs("rm", "-r", f"{top}/d")
+    cluster.dfs("snapshot", "clone", f"{top}/source", "s", f"{top}/d")
+    assert (get(s3, bucket, "d/f"), len(versions(cluster, f"{top}/d/f"))) == (b"source/f", 3)
+    assert names(cluster, top) == ["d", "d/f", "source", "source/f"]
+
+
+def test_a_bucket_of_that_name_closes_its_snapshots(new_cluster):
+    cluster = new_cluster(1)
+    s3, bucket, eve = cluster.s3(), "gone", cluster.login("eve")
+    cluster.bucket()
+    cluster.dfs("policy", "set", "/s3", "--versioning", "enabled", "-y")
+    cluster.dfs("mkdir", "--mode", "755", "/s3/gone")
+    cluster.dfs("put", "-", "/s3/gone/f", input=b"old")
+    cluster.dfs("snapshot", "create", "/s3", "s")
+    cluster.dfs("rm", "-r", "/s3/gone")
+    cluster.dfs(*eve, "cat", "/s3/.snap/s/gone/f")
+    s3.create_bucket(Bucket=bucket)
+    deny = {"Effect": "Deny", "Principal": "*", "Action": ["s3:GetObject", "s3:GetObjectVersion"]}
+    policy = {"Version": "2012-10-17", "Statement": [deny | {"Resource": f"arn:aws:s3:::{bucket}/*"}]}
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
+    cluster.dfs(*eve, "cat", "/s3/.snap/s/gone/f", status=5)
+
+
+def test_no_restore_opens_the_history_of_a_private_one(new_cluster, tmp_path):
+    cluster = new_cluster(1)
+    ann, eve = cluster.login("ann"), cluster.login("eve")
+    repository = tmp_path / "repository"
+    cluster.dfs("mkdir", "--mode", "777", "/t")
+    cluster.dfs("policy", "set", "/t", "--versioning", "enabled", "-y")
+    cluster.dfs(*ann, "mkdir", "/t/d")
+    cluster.dfs(*ann, "put", "-", "/t/d/f", input=b"old")
+    cluster.dfs(*ann, "rm", "/t/d/f")
+    cluster.dfs(*ann, "chmod", "700", "/t/d")
+    cluster.dfs(*ann, "rmdir", "/t/d")
+    cluster.dfs("backup", "create", "/t", repository)
+    cluster.dfs("mkdir", "-p", "/open/d")
+    cluster.dfs("backup", "restore", "-a", repository, "latest", "dfs:/open", status=10)
+    cluster.dfs(*eve, "cat", "--version", 1, "/open/d/f", status=3)
+
+    # Only the record of the old version changes here.
+    cluster.dfs(*eve, "mkdir", "/t/d")
+    cluster.dfs("backup", "create", "/t", repository)
+    cluster.dfs("backup", "restore", "-a", repository, "latest", "dfs:/copy")
+    cluster.dfs(*ann, "cat", "--version", 1, "/copy/d/f")
+    cluster.dfs(*eve, "cat", "--version", 1, "/copy/d/f", status=5)
 
 
 def test_lifecycle_rules_expire_it(new_cluster):

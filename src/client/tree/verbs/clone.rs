@@ -17,12 +17,14 @@ use futures::future::BoxFuture;
 const TOO_LONG: &str =
     "its paths are too long for a temporary name; if the clone fails, remove it and start again";
 const RETAINED: &str = "it gets no temporary name, because retained files cannot be renamed";
+const HAS_HISTORY: &str =
+    "it gets no temporary name, because it continues the history of that name";
 
 impl<'a> Snapshots<'a> {
     /// Copies the snapshot `name` of `dir` as `to`, with what an archive copy keeps. It shares
     /// chunks as a copy does. The copy is built as `.dfs-clone-ID` beside `to`, and stays there if it is
     /// interrupted or an entry fails. The same call then completes it. If that name makes a path
-    /// too long, or a default retention would prevent the rename, the copy is built as `to`.
+    /// too long, or a default retention or a hidden directory would prevent the rename, the copy is built as `to`.
     ///
     /// # Errors
     /// `exists` if `to` exists; `not_found` if the snapshot or the parent of `to` does not. Failures
@@ -73,6 +75,12 @@ impl<'a> Snapshots<'a> {
         let versioning = client.versioning().state(&parent).await?;
         if versioning.is_some_and(|it| it.default_retention().is_some()) {
             return clone_in_place(job, None, RETAINED).await;
+        }
+        if versioning.is_some() {
+            let hidden = client.objects().scan_subdirs(to, Vec::new()).await;
+            if !hidden.is_err_and(|error| error.code == Code::NotFound) {
+                return clone_in_place(job, None, HAS_HISTORY).await;
+            }
         }
         let Ok(temporary) = parent.join(&Name::parse(&format!(".dfs-clone-{id:016x}"))?) else {
             return clone_in_place(job, None, TOO_LONG).await;

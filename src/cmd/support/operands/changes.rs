@@ -15,7 +15,7 @@ use dfs_core::types::{DfsPath, FileId, ReadLevel};
 use dfs_proto::{Effect, Op, Removal};
 
 const DIRS_STAY: &str = "its files are removed, but it stays for their versions, because it or a directory \
-    in it sets versioning, is a bucket or cannot be merged as a shard; `dfs rm -r --purge` erases them for good";
+    in it sets versioning or a ceiling, is a bucket or cannot be merged as a shard; `dfs rm -r --purge` erases them for good";
 
 /// Collects changes into requests. A command with one request uses its operation id as it is.
 /// Otherwise the requests are its numbered parts, between a start marker and an end marker.

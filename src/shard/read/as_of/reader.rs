@@ -14,7 +14,7 @@ use dfs_access::policy::PolicyDraft;
 use dfs_access::{Ancestors, Bucket, Details, Document, DocumentKind, Documents};
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, READ_NAMES_MAX};
-use dfs_core::types::{DfsPath, FileInfo, GroupId, Inode, Name, NameRange};
+use dfs_core::types::{DfsPath, FileId, FileInfo, GroupId, Inode, Name, NameRange};
 use dfs_proto::{ChangedSinceSnapshot, DirInfo, EntryInfo, HasPolicyNow, InSnapshot, Origin};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
@@ -92,7 +92,7 @@ pub(super) struct SnapshotReader<'a> {
     pub before_last_name: Option<PendingRead>,
     dirs: BTreeMap<(u64, Inode), Option<Rc<SnapshotDir>>>,
     subdirs: BTreeMap<(u64, Inode, Name), Entry>,
-    successors: BTreeMap<(Inode, Name, Inode, usize), Option<Bucket>>,
+    successors: BTreeMap<(Inode, Name, (Inode, FileId), usize), Option<Bucket>>,
     steps: Steps,
 }
 
@@ -209,11 +209,11 @@ impl<'a> SnapshotReader<'a> {
         &self,
         parent: Inode,
         name: &Name,
-        old: Inode,
+        old: (Inode, FileId),
         depth: usize,
     ) -> Result<Option<Bucket>> {
-        if let Some(Entry::Dir { inode, .. }) = self.live_entry(parent, name)?
-            && inode != old
+        if let Some(Entry::Dir { inode, id }) = self.live_entry(parent, name)?
+            && (inode, id) != old
             && let Some(raw) = self.view.get(&keys::dir(inode))?
         {
             let record: DirRecord = decode(&raw)?;
@@ -228,7 +228,7 @@ impl<'a> SnapshotReader<'a> {
         &mut self,
         parent: Inode,
         name: &Name,
-        old: Inode,
+        old: (Inode, FileId),
         depth: usize,
     ) -> Result<Option<Bucket>> {
         let key = (parent, name.clone(), old, depth);

@@ -116,8 +116,9 @@ impl SnapshotReader<'_> {
             parent = read.dir;
             read.depth += 1;
             let entry = self.entry(row, parent, &name)?;
-            if let Some(Entry::Dir { inode, .. } | Entry::Junction { inode, .. }) = &entry {
-                let bucket = self.cached_successor(parent, &name, *inode, read.ancestors.count)?;
+            if let Some(Entry::Dir { inode, id } | Entry::Junction { inode, id, .. }) = &entry {
+                let old = (*inode, *id);
+                let bucket = self.cached_successor(parent, &name, old, read.ancestors.count)?;
                 read.ancestors.buckets.extend(bucket);
             }
             match entry {
@@ -334,9 +335,10 @@ impl SnapshotReader<'_> {
                 }
                 shown_file(access, row, file)?
             }
-            Entry::Dir { inode, .. } if with_attrs => match self.dir(row, dir, inode)? {
+            Entry::Dir { inode, id } if with_attrs => match self.dir(row, dir, inode)? {
                 Some(record) => {
-                    let successor = self.successor(dir, name, inode, access.ancestors.count)?;
+                    let successor =
+                        self.successor(dir, name, (inode, id), access.ancestors.count)?;
                     EntryInfo::Dir(shown_dir(access, row, inode, &record, successor.as_ref())?)
                 }
                 None => bare,

@@ -2,7 +2,7 @@
 
 use crate::read::decisions::path_in;
 use crate::read::metered::Metered;
-use crate::read::paths::{UserView, dir_path};
+use crate::read::paths::{UserView, history_path};
 use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{Upload, decode};
@@ -107,7 +107,7 @@ impl UserView<'_> {
                 Some((rows, _, Some(_))) => page.next = Some(rows.upload()),
                 Some((_, id, None)) => {
                     let upload: Upload = decode(&row)?;
-                    let dir = match dir_path(&metered, keys::inode_of(&key)?) {
+                    let dir = match history_path(&metered, keys::inode_of(&key)?) {
                         // A rename above it has made the path too long for a key.
                         Err(error) if error.code == Code::Usage => None,
                         dir => dir?,

@@ -1,7 +1,7 @@
 //! Pure: lists the unfinished uploads of a shard, native and multipart, for `dfs upload`.
 
 use crate::read::metered::Metered;
-use crate::read::paths::{UserView, dir_path};
+use crate::read::paths::{UserView, history_path};
 use crate::read::records::{header, stats};
 use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
@@ -108,7 +108,8 @@ pub fn unfinished_upload(
 }
 
 fn may(seen: &UserView<'_>, action: Action, upload: &UnfinishedUpload) -> Result<bool> {
-    let Some(dir) = resolve::live_dir(&mut WriteBatch::new(seen.view)?, upload.upload.entry.dir)?
+    let Some(dir) =
+        resolve::history_dir(&mut WriteBatch::new(seen.view)?, upload.upload.entry.dir)?
     else {
         return Ok(false);
     };
@@ -130,7 +131,7 @@ fn describe(
 ) -> Result<Option<UnfinishedUpload>> {
     let dir = keys::inode_of(key)?;
     let name = keys::name_of(key)?;
-    let Some(parent) = dir_path(view, dir)? else {
+    let Some(parent) = history_path(view, dir)? else {
         return Ok(None);
     };
     let (id, multipart_created, ttl_ms) = match MultipartKeys::parse(key) {

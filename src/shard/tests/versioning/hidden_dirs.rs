@@ -142,33 +142,47 @@ fn a_new_directory_has_its_own_id_and_continues_the_versions() {
 }
 
 #[test]
-fn a_new_directory_neither_opens_nor_closes_old_versions() {
+fn a_new_directory_can_close_old_versions_but_not_open_them() {
     let mut eve = bob();
     eve.user.uid.0 += 100;
     eve.user.gid.0 += 100;
-    for (old, new, eve_reads) in [(0o700, 0o777, false), (0o755, 0o700, true)] {
+    let cases = [
+        (0o700, 0o777, [false, false, true]),
+        (0o755, 0o775, [true, true, true]),
+        (0o755, 0o700, [false, true, false]),
+    ];
+    for (old, new, readers) in cases {
         for is_renamed in [false, true] {
             let mut set = with_hidden(Enabled, &[], old);
             set.client.user = bob();
-            // The second directory must not bring the mode of the first into play.
-            for _ in 0..2 {
-                set.op(mkdir_with(if is_renamed { "/b/new" } else { D }, new));
-                if is_renamed {
-                    set.op(rename("/b/new", D, Never));
-                }
-                assert_eq!(reads_first_version(&set, &eve), eve_reads);
-                assert_eq!(reads_first_version(&set, &bob()), eve_reads);
-                assert!(reads_first_version(&set, &ann()));
-                set.rejects(erase(F, number(1), false), V::OnlyOwnerErases);
-                set.rejects(purge(D), Reason::NotOwnerOfTree);
-                set.op(rmdir(D));
-                set.rejects(purge(D), V::OnlyOwnerErases);
-                set.op(mkdir_with(D, 0o711));
-                set.op(rmdir(D));
+            set.op(mkdir_with(if is_renamed { "/b/new" } else { D }, new));
+            if is_renamed {
+                set.op(rename("/b/new", D, Never));
             }
+            let reads = [&eve, &bob(), &ann()].map(|user| reads_first_version(&set, user));
+            assert_eq!(reads, readers);
+            set.rejects(erase(F, number(1), false), V::OnlyOwnerErases);
+            set.rejects(purge(D), Reason::NotOwnerOfTree);
+            set.op(chmod(D, 0o700));
+            assert!(!reads_first_version(&set, &eve));
+            set.op(rmdir(D));
+            set.rejects(purge(D), V::OnlyOwnerErases);
             assert_eq!(set.tags(F), "1-");
         }
     }
+}
+
+#[test]
+fn in_a_sticky_directory_no_other_user_takes_the_history() {
+    let mut set = with_hidden(Enabled, &[], 0o777);
+    set.op(chmod("/b", 0o1777));
+    set.client.user = bob();
+    set.op(mkdir("/b/new"));
+    for op in [mkdir(D), rename("/b/new", D, Never)] {
+        set.rejects(op, Reason::StickyDir);
+    }
+    set.client.user = ann();
+    set.op(mkdir(D));
 }
 
 #[test]
@@ -305,15 +319,16 @@ fn a_renamed_directory_takes_the_history_unless_both_have_versions_of_a_path() {
 }
 
 #[test]
-fn an_exchange_gives_the_history_to_the_directory() {
-    let mut set = with_hidden(Enabled, &[], 0o777);
-    set.add_version(D, "file");
-    set.op(mkdir("/b/other"));
-    set.op(rename(D, "/b/other", Exchange));
-    assert_eq!(
-        (set.tags("/b/other"), set.tags(F)),
-        ("file".into(), "1-".into())
-    );
+fn an_exchange_is_rejected() {
+    for shards in [&[][..], &["/b/from"]] {
+        let mut set = with_hidden(Enabled, &[], 0o777);
+        set.add_version(D, "file");
+        set.add_version("/b/from/x/f", "other");
+        for root in shards {
+            set.split(root).unwrap();
+        }
+        set.rejects(rename(D, "/b/from/x", Exchange), V::MustCopy);
+    }
 }
 
 #[test]

@@ -48,8 +48,6 @@ class File(Entry):
     id: object = field(default_factory=object)  # A file that is created after a marker has a new one.
     is_null: bool = True  # Whether S3 calls it `null`.
     closed_dirs: tuple = ()  # The ancestors that some user could not search when it was replaced.
-    replaced_at: tuple = None  # Its path then.
-    replaced_depth: int = None  # The ancestors from this depth on have taken the place of removed ones.
     is_held_by_admin: bool = False
     retention: tuple = None  # The mode and the year of its end.
     is_held: bool = False

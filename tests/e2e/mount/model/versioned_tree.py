@@ -49,7 +49,7 @@ class VersionedTree(Tree):
         parent.markers.pop(name, None)
         if versions:
             latest = versions[0]
-            latest.closed_dirs, latest.replaced_depth = (), None
+            latest.closed_dirs = ()
             latest.history = versions[:0:-1]
             (parent.entries if latest.data else parent.markers)[name] = latest
         for depth in reversed(range(1, len(path))):
@@ -77,7 +77,6 @@ class VersionedTree(Tree):
         new.author, new.is_held, new.is_held_by_admin = user, False, False
         if older and older[0].data:
             older[0].closed_dirs = self._closed_dirs(path)
-            older[0].replaced_at = path
         versions = [new, *older]
         new.retention = ("governance", 0) if new.data and self.state == "retained" else None
         new.is_null = replaces_null and self.state == "suspended"
@@ -103,12 +102,7 @@ class VersionedTree(Tree):
         ]
 
     def read_version(self, user, path, age):
-        versions = self._versions(ADMIN, path)
-        is_kept_open = versions[age].replaced_depth and versions[age].passes_closed_dirs(user)
-        end = (
-            versions[age].replaced_depth if is_kept_open and versions[age].replaced_at == path else len(path)
-        )
-        self.lookup(user, path[: end - 1], SEARCH, with_hidden=True)
+        versions = self._versions(user, path)
         reject_if(denied=not _may_read(user, versions, versions[age]))
         return versions[age].data
 
@@ -128,6 +122,7 @@ class VersionedTree(Tree):
     def mkdir(self, user, path, mode):
         parent = self._parent_to_create(user, path)
         directory = parent.hidden.get(path[-1]) or Directory(user, mode)
+        reject_if(denied=not parent.allows_removal(user, directory))
         if (directory.owner, directory.mode) != (user, mode):
             self._keep_rights(path, directory)
         directory.owner, directory.mode = user, mode
@@ -139,11 +134,8 @@ class VersionedTree(Tree):
         for rest, latest in directory.histories():
             path = (*top, *rest)
             for version in filter(lambda it: it.data, latest.history):
-                is_in_place = version.replaced_at == path
-                end = (is_in_place and version.replaced_depth) or len(path)
-                dirs = [self._parent(path[: depth + 1]) for depth in range(len(top), end)]
+                dirs = [self._parent(path[: depth + 1]) for depth in range(len(top), len(path))]
                 version.closed_dirs += tuple((it.owner, it.mode) for it in dirs if it.mode & 0o011 != 0o011)
-                version.replaced_depth = min(len(top), end) if is_in_place else None
 
     # --- Removals ---
 
