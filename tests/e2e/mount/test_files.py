@@ -290,6 +290,15 @@ def test_a_new_file_costs_two_changes_and_no_resolve(a, cluster):
     assert calls() - before == {"mutate": 10}
 
 
+def test_a_chown_of_a_new_file_to_its_owner_costs_no_change(mount_a, a):
+    before = mount_a.metric("dfs_mount_cluster_requests_total", call="mutate")
+    for number in range(20):
+        with opened(a / str(number), os.O_RDWR | os.O_CREAT) as fd:
+            os.fchown(fd, os.getuid(), os.getgid())
+    # A chown is sent if the attributes have expired by then.
+    assert mount_a.metric("dfs_mount_cluster_requests_total", call="mutate") - before < 30
+
+
 def test_a_temporary_file_works_without_o_tmpfile(a):
     assert errno_of(os.open, a, os.O_RDWR | os.O_TMPFILE) == "EOPNOTSUPP"
     with tempfile.TemporaryFile(dir=a) as file:

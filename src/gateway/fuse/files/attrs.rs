@@ -20,6 +20,8 @@ const SET_ID: u16 = 0o6000;
 
 /// How a change of attributes reaches the cluster while its file is open.
 enum Route {
+    /// Not at all, because it has no effect.
+    Unsent,
     /// With the next commit.
     Deferred,
     /// With a commit that starts now.
@@ -152,6 +154,7 @@ impl Files {
         }
         let route = self.route(caller, &file.view.lock(), changes);
         match route {
+            Route::Unsent => {}
             Route::Alone => return None,
             Route::AfterCommit => {
                 let committed = self.commit_content(&file, &mut content).await;
@@ -196,6 +199,12 @@ impl Files {
         // A Deny of the change would also fail the content that is committed with it.
         let is_allowed = (ids.is_admin() || ids.is_owner(stat) && keeps_owner)
             && !self.inodes.is_under_policy(stat);
+        let is_known = !self.ttl(view).is_zero();
+        // Under root, SQLite gives each new journal the owner of its database.
+        let is_untouched = view.is_new && stat.size == 0 && view.dirty_since.is_none();
+        if is_untouched && is_allowed && is_known && keeps_owner && !sets_mode && !sets_times {
+            return Route::Unsent;
+        }
         if !caller.is(view.creator) || !is_allowed {
             // Commit before granting access, so that new readers do not get the content that the
             // writes have replaced.
@@ -208,7 +217,7 @@ impl Files {
             };
         }
         let is_commit_coming = sets_times || view.dirty_since.is_some();
-        if is_commit_coming && keeps_owner && !sets_mode && !self.ttl(view).is_zero() {
+        if is_commit_coming && keeps_owner && !sets_mode && is_known {
             Route::Deferred
         } else {
             Route::InCommit
