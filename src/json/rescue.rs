@@ -17,7 +17,7 @@ pub struct RescueCopyJson<'a> {
     pub uid: u32,
     pub saved: String,
     pub size: u64,
-    /// `complete`, `partial` or `unfinished`. An unfinished copy has none of the following fields.
+    /// `complete`; `partial`; `incomplete` if it lacks changed bytes too; or `unfinished`. An unfinished copy has none of the following fields.
     pub state: &'static str,
     /// The file in the cluster.
     pub path: Option<&'a str>,

@@ -5,7 +5,7 @@ use dfs_core::types::{
     ClusterIncarnation, DfsPath, Extension, FileId, Gid, GroupId, LeaseId, Timestamp, Uid,
 };
 use serde::{Deserialize, Serialize};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 /// How long a grant or a renewal lasts, in milliseconds of shard time. A dead holder delays other
 /// clients by this much.
@@ -122,8 +122,9 @@ pub struct TreeValidator(pub [u8; 16]);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueuedBatch {
     pub token: DelegationToken,
-    /// Ascends from 1. A batch that is not above the last applied one succeeds without effect.
-    pub sequence: u64,
+    /// The numbers of its first and last change, which ascend from 1. It succeeds without effect unless it
+    /// starts after the last applied one. So a late batch and its halves never both apply.
+    pub numbers: RangeInclusive<u64>,
     /// One for each operation.
     pub stamps: Vec<Stamp>,
 }

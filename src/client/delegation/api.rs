@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::rpc::change::{ChangeRequest, ChangeResponse};
 use crate::rpc::component::{Intercepted, Interceptor, Rpc};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, FileVersion, GroupId, Name};
+use dfs_core::types::{DfsPath, FileId, FileVersion, GroupId, Name};
 use dfs_proto::delegation::{DelegationMode, HolderId};
 use dfs_proto::{ClientRequest, EntryInfo, Op, OpOutput, Page, RequestedRole, Resolved};
 use futures::future::BoxFuture;
@@ -60,6 +60,20 @@ impl Delegations<'_> {
         self.drain().await?;
         let report = |holder: &Holder| holder.locked(|state, _| state.losses.report(path));
         self.0.map_or(Ok(()), report)
+    }
+
+    /// Like [`flush`](Self::flush), for the entry `id`, which another client may have moved. `parent_of`
+    /// returns the parent of a directory if the caller knows it, and must not use the client.
+    pub async fn flush_entry(
+        self,
+        path: &DfsPath,
+        id: FileId,
+        parent_of: impl Fn(FileId) -> Option<FileId>,
+    ) -> Result<()> {
+        self.drain().await?;
+        self.0.map_or(Ok(()), |holder| {
+            holder.locked(|state, _| state.losses.report_entry(path, id, &parent_of))
+        })
     }
 
     /// Waits until all changes that have returned so far are durable or lost.

@@ -4,7 +4,7 @@
 
 use super::tree::Tree;
 use dfs_core::types::{DfsPath, Precondition, Replacement};
-use dfs_proto::{EntryInfo, Op, PosixOptions};
+use dfs_proto::{EntryInfo, ModeChange, Op, PosixOptions};
 
 /// Returns the operation to send, and a check that must precede it. The tree must not have its effect yet.
 pub(super) fn conditional(op: &Op, tree: &Tree) -> (Op, Option<Box<Op>>) {
@@ -12,6 +12,10 @@ pub(super) fn conditional(op: &Op, tree: &Tree) -> (Op, Option<Box<Op>>) {
     let id_of = |path: &DfsPath| tree.get(path).flatten().map(EntryInfo::id);
     let version_of = |path: &DfsPath| tree.file(path).map(|it| Precondition::Matches(it.etag()));
     let mut options = op.posix_options().copied().unwrap_or_default();
+    if let Some(path) = op.path().filter(|_| sets_permissions(op)) {
+        let attrs = tree.get(path).flatten().and_then(EntryInfo::attrs);
+        options.permissions = attrs.map(|it| (it.mode, it.uid, it.gid));
+    }
     let mut op = op.clone();
     let mut check = None;
     match &mut op {
@@ -50,4 +54,16 @@ pub(super) fn conditional(op: &Op, tree: &Tree) -> (Op, Option<Box<Op>>) {
         }
     }
     (op.posix(options), check)
+}
+
+fn sets_permissions(op: &Op) -> bool {
+    let changes = match op {
+        Op::SetAttrs { attrs, .. } => attrs,
+        Op::Write(write) => &write.attrs,
+        _ => return false,
+    };
+    changes.mode != ModeChange::default()
+        || changes.uid.is_some()
+        || changes.gid.is_some()
+        || changes.acls.is_some()
 }

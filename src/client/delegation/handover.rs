@@ -15,7 +15,8 @@ pub struct SavedLosses {
 impl SavedLosses {
     /// Returns whether a call must still fail for one of them.
     pub fn are_unreported(&self) -> bool {
-        !self.unreported.paths.is_empty() || !self.unreported.incomplete.is_empty()
+        let it = &self.unreported;
+        !(it.paths.is_empty() && it.ids.is_empty() && it.incomplete.is_empty())
     }
 }
 

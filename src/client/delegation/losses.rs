@@ -4,8 +4,9 @@ use super::queue::QueuedChange;
 use super::tree::ancestors;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
+use dfs_core::limits::DEPTH_MAX;
 use dfs_core::types::{DfsPath, FileId, Precondition, Uid};
-use dfs_proto::{Body, Effect, Op, RequestedRole};
+use dfs_proto::{Effect, Op, RequestedRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub struct LostFile {
     pub path: DfsPath,
     /// All its bytes.
     pub content: Bytes,
-    /// A user who may read them: the one who has written them all, or else the file's owner.
+    /// A user who may read them: the holder, or on a shared mount the file's owner.
     pub reader: Uid,
 }
 
@@ -43,6 +44,10 @@ pub(super) struct Losses {
     /// Those that the mount has not taken yet.
     pub new: Vec<Arc<LostChanges>>,
     unreported: BTreeMap<DfsPath, Mark>,
+    /// The same entries and directories by id, because another client may have moved them.
+    unreported_ids: BTreeMap<FileId, Arc<Error>>,
+    /// Those of them whose ancestors may be missing, because only the mount knows their ids.
+    tops: BTreeSet<FileId>,
     /// Files that lack a change. One rename of each fails, because it could replace a complete file.
     incomplete: BTreeMap<FileId, Arc<Error>>,
     /// Files whose handles may be at a lost version. Another client's can have the same number.
@@ -54,6 +59,8 @@ pub(super) struct Losses {
 pub(super) struct UnreportedLosses {
     /// Each with whether it is an ancestor.
     pub paths: Vec<(DfsPath, bool)>,
+    pub ids: Vec<FileId>,
+    pub tops: BTreeSet<FileId>,
     pub incomplete: Vec<FileId>,
 }
 
@@ -65,7 +72,8 @@ struct Mark {
 impl Losses {
     /// Returns whether no further change may be queued.
     pub fn is_full(&self) -> bool {
-        self.unreported.len() + self.incomplete.len() >= UNREPORTED_MAX
+        self.unreported.len().max(self.unreported_ids.len()) + self.incomplete.len()
+            >= UNREPORTED_MAX
     }
 
     /// Records changes that were removed from the queue, if there are any.
@@ -73,8 +81,13 @@ impl Losses {
         if changes.is_empty() {
             return;
         }
+        let error = Arc::new(loss_error(&cause.message));
+        for change in &changes {
+            let ids = change.dirs.iter().chain([&change.output.etag.id]);
+            (self.unreported_ids).extend(ids.map(|id| (*id, error.clone())));
+            self.tops.extend(change.dirs.last());
+        }
         let lost = LostChanges::new(changes, cause);
-        let error = Arc::new(lost.error());
         for (id, op) in &lost.ops {
             for path in op.facts().paths() {
                 self.mark(path.clone(), false, &error);
@@ -100,6 +113,25 @@ impl Losses {
         mark.map_or(Ok(()), |mark| Err((*mark.error).clone().at(path)))
     }
 
+    /// Like [`report`](Self::report), for the entry `id`, which may have had another path.
+    pub fn report_entry(
+        &mut self,
+        path: &DfsPath,
+        id: FileId,
+        parent_of: &dyn Fn(FileId) -> Option<FileId>,
+    ) -> Result<()> {
+        for top in std::mem::take(&mut self.tops) {
+            if let Some(error) = self.unreported_ids.get(&top).cloned() {
+                let above = std::iter::successors(parent_of(top), |dir| parent_of(*dir));
+                let above = above.take(DEPTH_MAX).map(|dir| (dir, error.clone()));
+                self.unreported_ids.extend(above);
+            }
+        }
+        let error = self.unreported_ids.remove(&id);
+        self.report(path)?;
+        error.map_or(Ok(()), |error| Err((*error).clone().at(path)))
+    }
+
     /// Fails if an operation depends on a lost change. Call it just before the operation is queued or sent.
     pub fn admit(&mut self, op: &Op) -> Result<()> {
         let Some(path) = op.path().filter(|_| !self.is_empty()) else {
@@ -120,6 +152,10 @@ impl Losses {
             }
             Op::Remove { .. } => {
                 self.unreported.remove(path);
+                let id = op.posix_options().and_then(|options| options.entry);
+                if let Some(id) = id {
+                    self.unreported_ids.remove(&id);
+                }
                 None
             }
             _ => None,
@@ -139,6 +175,8 @@ impl Losses {
         let paths = self.unreported.iter();
         UnreportedLosses {
             paths: Vec::from_iter(paths.map(|(path, it)| (path.clone(), it.is_ancestor))),
+            ids: self.unreported_ids.keys().copied().collect(),
+            tops: self.tops.clone(),
             incomplete: self.incomplete.keys().copied().collect(),
         }
     }
@@ -148,6 +186,8 @@ impl Losses {
         for (path, is_ancestor) in saved.paths {
             self.mark(path, is_ancestor, &error);
         }
+        (self.unreported_ids).extend(saved.ids.iter().map(|id| (*id, error.clone())));
+        self.tops.extend(saved.tops);
         let incomplete = saved.incomplete.into_iter();
         (self.incomplete).extend(incomplete.map(|id| (id, error.clone())));
     }
@@ -215,16 +255,10 @@ fn loss_error(why: &str) -> Error {
         .hint("the mount's log lists the lost changes, and names the copies of their contents")
 }
 
+/// The role is only that of the last writer, who may not have written all bytes.
 fn reader_of(change: &QueuedChange) -> Uid {
-    let keeps_bytes = match &change.op {
-        Op::Write(write) if matches!(write.body, Body::Replace { .. }) => {
-            (change.op.posix_options()).is_some_and(|it| it.keeps_generation)
-        }
-        _ => true,
-    };
     match (change.role, change.output.effect) {
-        (RequestedRole::SharedMount { .. }, Effect::Attrs(attrs)) if keeps_bytes => attrs.uid,
-        (RequestedRole::SharedMount { uid, .. }, _) => uid,
+        (RequestedRole::SharedMount { .. }, Effect::Attrs(attrs)) => attrs.uid,
         _ => change.delegation.grant.uid,
     }
 }

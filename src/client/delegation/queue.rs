@@ -5,6 +5,7 @@ use super::leases::Delegation;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
+use dfs_core::types::FileId;
 use dfs_proto::delegation::Stamp;
 use dfs_proto::{Op, OpOutput, RequestedRole};
 use std::collections::VecDeque;
@@ -47,6 +48,8 @@ pub(super) struct QueuedChange {
     /// What its caller was told.
     pub output: OpOutput,
     pub footprints: Vec<Footprint>,
+    /// The cached directories above its paths, the deepest first.
+    pub dirs: Vec<FileId>,
     /// The entire content of the file after a write.
     pub content: Option<Bytes>,
     pub delegation: Arc<Delegation>,

@@ -59,7 +59,7 @@ impl Holder {
     }
 
     /// Repeats a batch until its outcome is known or the client has given it up, and returns the output
-    /// of each change. Its sequence number applies it once, also after its operation id has expired.
+    /// of each change. Its numbers apply it once, also after its operation id has expired.
     async fn send_batch(&self, batch: &[QueuedChange]) -> Result<Vec<OpOutput>, Rejected> {
         let mut may_have_happened = false;
         loop {
@@ -103,7 +103,7 @@ impl Holder {
             outcome_wait: OUTCOME_WAIT,
             queued: Some(QueuedBatch {
                 token: token.clone(),
-                sequence: batch[0].number,
+                numbers: batch[0].number..=batch[batch.len() - 1].number,
                 stamps: stamps.collect(),
             }),
             ..ChangeRequest::new(batch.iter().flat_map(QueuedChange::ops).cloned().collect())

@@ -8,7 +8,7 @@ use super::leases::{Delegation, Leases};
 use super::losses::Losses;
 use super::predict::Predictor;
 use super::queue::{Queue, QueuedChange};
-use super::tree::{Node, Tree};
+use super::tree::{Node, Tree, ancestors};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, FileId, Timestamp};
 use dfs_proto::delegation::{DelegationMode, HolderId, Stamp};
@@ -312,6 +312,8 @@ impl State {
         }
         self.last_time = time;
         let (sent, check) = conditional(op, &self.tree);
+        let dirs = footprints.iter().flat_map(|it| ancestors(&it.path));
+        let dirs = Vec::from_iter(dirs.filter_map(|dir| Some(self.tree.dir(&dir)?.attrs.id)));
         if apply(
             &mut self.tree,
             &delegation.grant,
@@ -332,6 +334,7 @@ impl State {
             stamp: Stamp { time, file_id },
             output,
             footprints,
+            dirs,
             content,
             delegation: delegation.clone(),
         });

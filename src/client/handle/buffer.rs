@@ -121,6 +121,11 @@ impl Buffer {
         }
     }
 
+    /// Returns whether it is in the overflow file.
+    pub(super) fn is_local(&self) -> bool {
+        matches!(*self.state.lock(), State::Local(_))
+    }
+
     /// Returns its chunks, once it is spilled.
     pub(super) fn spilled(&self) -> Option<Arc<Spilled>> {
         match &*self.state.lock() {

@@ -241,10 +241,17 @@ impl FileHandle {
         })
     }
 
-    /// Returns why the cluster has refused written bytes since the last call. They are in the
-    /// [overflow file](crate::DirtyBuffers::with_overflow), and further writes would only fill that.
-    pub fn take_refusal(&mut self) -> Option<Error> {
-        self.place.refusal.lock().take()
+    /// Returns why the cluster has refused written bytes, for as long as they are in the
+    /// [overflow file](crate::DirtyBuffers::with_overflow). Further writes would only fill that.
+    pub fn refusal(&self) -> Option<Error> {
+        let mut refusal = self.place.refusal.lock();
+        refusal.as_ref()?;
+        let buffers = self.content.dirty_buffers();
+        if buffers.iter().any(|buffer| buffer.is_local()) {
+            return refusal.clone();
+        }
+        // Otherwise they are committed, or still on their way to that file.
+        refusal.take().filter(|_| !buffers.is_empty())
     }
 
     /// Returns whether [`replace`](FileHandle::replace) is the only change of the content.

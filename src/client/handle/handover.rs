@@ -87,11 +87,17 @@ enum SavedSource {
     Version(usize),
 }
 
+/// Saved bytes beyond those of the buffers in memory: copies within a file, and the overflow file.
+const EXTRA_BYTES_MAX: u64 = 64 << 20;
+
 /// Saves handles. Once another process has restored them, this one must neither use nor drop them.
 #[derive(Default)]
 pub struct HandleSaver {
     versions: Indexed<Version>,
     spools: Indexed<Spool>,
+    /// The bytes of buffers that it has copied, and their limit.
+    copied_bytes: u64,
+    copied_bytes_max: u64,
 }
 
 /// Restores handles. Until [`finish`](HandleRestorer::finish), the other process may still go on with them,
@@ -116,12 +122,13 @@ impl HandleSaver {
     /// Saves a handle, and changes nothing.
     ///
     /// # Errors
-    /// `unavailable` while the outcome of its commit is not known.
+    /// `unavailable` while the outcome of its commit is not known; `failed` if the handles so far would take
+    /// much more memory than they do.
     pub fn save<'a>(&'a mut self, handle: &'a FileHandle) -> BoxFuture<'a, Result<SavedHandle>> {
         let FileHandle {
             path,
             place: _,
-            options: _,
+            options,
             parent,
             version,
             info,
@@ -136,6 +143,7 @@ impl HandleSaver {
             has_foreign_changes,
             stale_pages,
         } = handle;
+        self.copied_bytes_max = 2 * options.dirty.used_bytes() + EXTRA_BYTES_MAX;
         Box::pin(async move {
             if in_flight.is_some() {
                 return Err(Error::unavailable("the outcome of its commit is not known").at(path));
@@ -216,7 +224,16 @@ impl HandleSaver {
                     Some(it) => {
                         SavedSource::Spilled(self.spools.index_of(&it.spool), it.chunks.clone())
                     }
-                    None => SavedSource::Memory(buffer.read(*at, *len).await?),
+                    None => {
+                        self.copied_bytes += *len;
+                        if self.copied_bytes > self.copied_bytes_max {
+                            return Err(Error::failed(
+                                "the open files have too many unsaved bytes",
+                            )
+                            .hint("close them, or make room in their quotas"));
+                        }
+                        SavedSource::Memory(buffer.read(*at, *len).await?)
+                    }
                 },
             };
             saved.push(SavedPiece {

@@ -44,6 +44,7 @@ fn document(copy: &RescueCopy) -> RescueCopyJson<'_> {
         size: copy.metadata.len(),
         state: match record {
             None => "unfinished",
+            Some(record) if record.lacks_changes => "incomplete",
             Some(record) if record.missing.is_empty() => "complete",
             Some(_) => "partial",
         },

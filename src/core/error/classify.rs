@@ -70,7 +70,7 @@ impl Reason {
             R::StalePath => Code::Conflict,
             R::NoSuchMultipartUpload => Code::NotFound,
             R::InvalidPart { .. } | R::UnknownRequest => Code::Usage,
-            R::DelegationRevoked => Code::Conflict,
+            R::DelegationRevoked | R::PermissionsChanged => Code::Conflict,
             R::Delegated { .. } => Code::Busy,
             R::Watch(why) => why.code(),
             R::Access(_) => Code::Denied,

@@ -355,6 +355,9 @@ pub enum Reason {
     SnapshotHeld,
     TooManyHolds,
     TooManyMonitored,
+
+    // --- replayed changes ---
+    PermissionsChanged,
 }
 
 /// How a request is malformed.

@@ -144,6 +144,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::VersionExpired => "the version was dropped while it was read",
         R::NoSuchUpload => "no such upload (it was committed or aborted, or it has expired)",
         R::UploadIncomplete => "the staged content does not have the declared size",
+        R::PermissionsChanged => "another client has changed its mode, owner or group".into(),
         R::DelegationRevoked => {
             "the mount was unreachable, and the shard no longer knows its write delegation"
         }
@@ -428,7 +429,7 @@ fn hint(reason: Reason) -> Option<String> {
         R::InvalidPart { .. } => "list the parts of the upload, and send that one again",
         R::ReadRevoked => "ask its owner for read permission",
         R::OpenFileLost => "read it again under its new name",
-        R::DelegationRevoked => "repeat the changes that were not synced",
+        R::DelegationRevoked | R::PermissionsChanged => "repeat the changes that were not synced",
         R::Delegated { .. } => "try again in a few seconds",
         R::Watch(why) => why.hint(),
         R::Access(why) => why.hint(),

@@ -2,7 +2,8 @@
 //! one, because it is the only copy. All functions block.
 //!
 //! ```text
-//! NAME.conflict-HOST-TIME-RANDOM           the content; with `.partial` if ranges are missing
+//! NAME.conflict-HOST-TIME-RANDOM           the content; with `.partial` if ranges are missing, and
+//!                                          `.incomplete` if changed ones are
 //! NAME.conflict-HOST-TIME-RANDOM.json      its `RescueRecord`
 //! ```
 //! Another user's directory belongs to that user. So a name in it is only ever created exclusively,
@@ -12,7 +13,9 @@ use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{
+    DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown,
+};
 use std::path::{Path, PathBuf};
 
 /// Where root keeps the copies of other users by default. They cannot enter its home directory.
@@ -25,6 +28,7 @@ const COUNTED_BYTES_MIN: u64 = 32 << 10;
 const RECORD_BYTES_MAX: u64 = 4 << 20;
 
 const PARTIAL: &str = "partial";
+const INCOMPLETE: &str = "incomplete";
 const RECORD: &str = "json";
 /// The extension of a file while it is written.
 const UNFINISHED: &str = "unfinished";
@@ -49,6 +53,8 @@ pub struct RescueRecord {
     pub version: Option<u64>,
     /// The offset and the length of each range that the copy lacks, and has as zeros.
     pub missing: Vec<(u64, u64)>,
+    /// Whether some of those ranges were changed, so that no version has them.
+    pub lacks_changes: bool,
 }
 
 /// A rescue copy that was found.
@@ -163,7 +169,12 @@ impl RescueDirs {
     }
 
     fn create_shared(&self) -> io::Result<()> {
-        (DirBuilder::new().recursive(true).mode(0o755)).create(&self.shared)
+        if self.shared.exists() {
+            return Ok(());
+        }
+        (DirBuilder::new().recursive(true).mode(0o755)).create(&self.shared)?;
+        // The umask must not keep users from their copies.
+        fs::set_permissions(&self.shared, PermissionsExt::from_mode(0o755))
     }
 }
 
@@ -187,21 +198,27 @@ impl Draft {
         self.file.write_all_at(bytes, offset)
     }
 
-    /// Makes the copy durable, in place of an earlier one of its name. Returns its path.
+    /// Makes the copy durable, in place of the earlier ones of its name that have no more. Returns its path.
     pub(crate) fn finish(&self, record: &RescueRecord) -> io::Result<PathBuf> {
         let partial = self.target.with_added_extension(PARTIAL);
-        let is_complete = record.missing.is_empty();
-        let copy = if is_complete { &self.target } else { &partial };
+        let incomplete = self.target.with_added_extension(INCOMPLETE);
+        let (copy, outdated) = if record.lacks_changes {
+            (&incomplete, vec![])
+        } else if record.missing.is_empty() {
+            (&self.target, vec![&partial, &incomplete])
+        } else {
+            (&partial, vec![&incomplete])
+        };
         self.file.sync_all()?;
         let mut file = create_new(&copy.with_added_extension(RECORD), self.owner)?;
         file.write_all(&serde_json::to_vec(record)?)?;
         file.sync_all()?;
         fs::rename(self.target.with_added_extension(UNFINISHED), copy)?;
         File::open(copy.parent().unwrap_or(copy))?.sync_all()?;
-        if is_complete {
-            // They exist only if an earlier attempt was partial.
-            let _ = fs::remove_file(&partial);
-            let _ = fs::remove_file(partial.with_added_extension(RECORD));
+        for earlier in outdated {
+            // Usually there is none.
+            let _ = fs::remove_file(earlier);
+            let _ = fs::remove_file(earlier.with_added_extension(RECORD));
         }
         Ok(copy.clone())
     }

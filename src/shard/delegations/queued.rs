@@ -46,10 +46,10 @@ pub(crate) fn admit(
     if !is_valid {
         return reject(MALFORMED);
     }
-    if queued.sequence <= row.sequence {
+    if *queued.numbers.start() <= row.sequence {
         return Ok(None);
     }
-    row.sequence = queued.sequence;
+    row.sequence = *queued.numbers.end();
     for stamp in &mut stamps {
         stamp.time = if is_held {
             (stamp.time.min(wall.plus_ms(STAMP_AHEAD_MS_MAX))).max(row.granted)

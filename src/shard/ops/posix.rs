@@ -10,7 +10,7 @@ use crate::state::caller::Caller;
 use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::types::{FileId, Generation, Precondition, Replacement};
+use dfs_core::types::{FileId, Generation, Gid, Precondition, Replacement, Uid};
 use dfs_proto::{Address, Effect, Op, OpOutput, PosixAttrs, PosixOptions};
 
 /// What an address leads to.
@@ -33,6 +33,9 @@ pub(crate) fn check(
     if half.is_none_or(|half| !half.is_target) {
         let entry = options.entry.or(expected_id(op));
         ensure_ids(batch, caller, address, options.dir, entry)?;
+        if let Some(expected) = options.permissions {
+            ensure_permissions(batch, caller, address, expected)?;
+        }
     }
     match op {
         Op::Rename { to, .. } if half.is_none_or(|half| half.is_target) => {
@@ -160,6 +163,24 @@ fn ensure_ids(
     } else {
         Ok(())
     }
+}
+
+fn ensure_permissions(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    address: Address<'_>,
+    expected: (u16, Uid, Gid),
+) -> StepResult<()> {
+    let found = look_up(batch, caller, address)?.entry;
+    let attrs = match &found {
+        Some(Entry::File { file, .. }) => &file.attrs,
+        Some(Entry::Dir { inode, .. }) => &batch.dir(*inode)?.attrs,
+        _ => return reject(Reason::StalePath),
+    };
+    if (attrs.mode, attrs.uid, attrs.gid) != expected {
+        return reject(Reason::PermissionsChanged);
+    }
+    Ok(())
 }
 
 fn look_up(

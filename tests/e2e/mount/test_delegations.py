@@ -1,6 +1,7 @@
 """Read delegations and `--write-behind`, also with holders that are frozen, killed or cut off."""
 
 import contextlib
+import ctypes
 import fcntl
 import itertools
 import os
@@ -228,10 +229,11 @@ def test_a_mount_says_when_write_behind_has_no_effect(cluster, new_mount):
 
 
 @contextlib.contextmanager
-def queueing(cluster, mount):
+def queueing(cluster, mount, before=lambda: None):
     """The changes of the block stay in the queue. The mount is frozen afterwards."""
     delegate(mount, "write")
     os.listdir(mount.path)
+    before()
     sync(mount.path)
     with suspended(*cluster.nodes):
         # The later changes stay behind this one's batch.
@@ -287,6 +289,61 @@ def test_a_conflict_in_the_queue_is_rescued_with_its_dependants_and_the_mount_go
     assert copy.startswith("file.conflict-") and cluster.dfs("cat", f"/{copy}").stdout == b"mine"
     assert [(it["path"], it["content"]) for it in mount.rescue_copies()] == [("/dir/inner", b"inner")]
     assert "mkdir /dir; create /dir/inner; write /dir/inner" in mount.log() and "remove /old" in mount.log()
+
+
+@pytest.mark.parametrize("synced", ["e", "e/inner"])
+def test_a_lost_change_fails_the_fsync_of_its_renamed_directory(cluster, new_mount, synced):
+    mount = new_mount("--write-behind", cluster=cluster)
+    (mount.path / "d/inner").mkdir(parents=True)
+    with queueing(cluster, mount, before=lambda: os.listdir(mount.path / "d/inner")):
+        (mount.path / "d/inner/new").mkdir()
+    cluster.dfs("mv", "/d", "/e")
+    mount.process.send_signal(signal.SIGCONT)
+    until(lambda: mount.metric("dfs_mount_lost_changes_total"), "the loss")
+    assert errno_of(sync, mount.path / synced) == "EIO"
+    sync(mount.path / synced)
+
+
+def test_a_replayed_chmod_does_not_undo_that_of_another_client(cluster, new_mount):
+    mount = new_mount("--write-behind", cluster=cluster)
+    (mount.path / "file").touch(0o640)
+    with queueing(cluster, mount):
+        (mount.path / "file").chmod(0o666)
+    cluster.dfs("chmod", "600", "/file")
+    mount.process.send_signal(signal.SIGCONT)
+    assert errno_of(sync, mount.path) == "EIO"
+    assert cluster.json("stat", "/file")["mode"] == "0600"
+
+
+@pytest.mark.root
+def test_a_lost_content_goes_to_no_user_who_may_only_write_it(cluster, new_mount):
+    mount = new_mount("--write-behind", "--allow-other", cluster=cluster)
+    mount.path.chmod(0o755)
+    file = mount.path / "file"
+    file.write_text("old")
+    file.chmod(0o622)
+
+    def append():
+        with opened(file, os.O_WRONLY | os.O_APPEND) as fd:
+            os.write(fd, b"!")
+
+    # The thread keeps its file system uid to itself, and needs no child that would close descriptors.
+    def as_other(work):
+        ctypes.CDLL(None).setfsuid(4000)
+        try:
+            return work()
+        finally:
+            ctypes.CDLL(None).setfsuid(0)
+
+    with queueing(cluster, mount, before=lambda: file.write_text("older")):
+        with opened(file, os.O_WRONLY | os.O_TRUNC) as fd:
+            os.write(fd, b"secret")
+            as_other(append)
+    cluster.dfs("put", "-", "/file", input=b"theirs")
+    mount.process.send_signal(signal.SIGCONT)
+    until(lambda: "saved the queued contents" in mount.log(), "the content is saved")
+    (copy,) = mount.path.glob("file.conflict-*")
+    assert copy.read_text() == "secret!" and errno_of(as_other, copy.read_text) == "EACCES"
 
 
 def test_a_lost_change_still_fails_its_fsync_after_a_takeover(cluster, new_mount):

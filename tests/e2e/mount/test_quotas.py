@@ -3,13 +3,14 @@
 import contextlib
 import errno
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from e2e.harness import MIB, as_user, until
+from e2e.harness import MIB, as_user, opened, until
 
 # Another user may be unable to reach the interpreter of the tests.
 SYSTEM_PYTHON = "/usr/bin/python3"
@@ -58,6 +59,56 @@ def test_a_save_that_is_refused_leaves_the_old_content(cluster, remote, new_moun
     assert cluster.dfs("cat", f"{remote}/a").stdout == b"old"
     assert mount.metric("dfs_mount_conflict_copies_total") == 0
     (mount.path / "a").write_bytes(b"n" * 10)
+
+
+def test_a_reader_keeps_no_refused_save_pending(cluster, remote, new_mount):
+    cluster.dfs("quota", "set", remote, "--bytes", "10")
+    mount = new_mount()
+    (mount.path / "a").write_bytes(b"old")
+    with opened(mount.path / "a", os.O_RDONLY):
+        assert errno_of((mount.path / "a").write_bytes, b"n" * 11) == errno.EDQUOT
+        until(lambda: (mount.path / "a").read_bytes() == b"old", "the mount has dropped the truncation")
+        with open(mount.path / "a", "ab") as file:
+            file.write(b"+")
+    assert cluster.dfs("cat", f"{remote}/a").stdout == b"old+"
+
+
+def test_a_writer_that_ignores_its_errors_stops_no_other(cluster, remote, new_mount):
+    mount = new_mount("--dirty-size", "4MiB", "--conflicts-size", "8MiB")
+    (mount.path / "full").mkdir()
+    with opened(mount.path / "full/f", os.O_RDWR | os.O_CREAT) as fd:
+        (mount.path / "full/f").unlink()
+        cluster.dfs("quota", "set", f"{remote}/full", "--bytes", "1")
+        for number in range(100):
+            with contextlib.suppress(OSError):
+                os.pwrite(fd, os.urandom(MIB // 2), number * MIB // 2)
+        (mount.path / "free").write_bytes(b"saved")
+    assert cluster.dfs("cat", f"{remote}/free").stdout == b"saved"
+
+
+@pytest.mark.slow
+def test_a_rescue_during_an_outage_replaces_no_better_copy_and_is_completed(new_cluster, new_mount):
+    cluster = new_cluster(1)
+    mount = new_mount("--dirty-size", "1MiB", "--cache-size", "1MiB", "--timeout", "3s", cluster=cluster)
+    data = os.urandom(3 * MIB)
+    fd = os.open(mount.path / "f", os.O_WRONLY | os.O_CREAT)
+    os.ftruncate(fd, 20 * MIB)
+    os.fsync(fd)
+    # Starting a process closes the descriptor there, which commits. So that comes before the write.
+    script = 'read -r; echo theirs | "$@" put --overwrite - /f && "$@" quota set / --bytes 100'
+    command = ["bash", "-c", script, "-", *cluster.command()]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, env=cluster.env) as other:
+        os.write(fd, data)
+        other.communicate(b"\n")
+    assert errno_of(os.fsync, fd) == "EIO"
+    cluster.nodes[0].process.send_signal(signal.SIGSTOP)
+    os.write(fd, b"more")
+    assert errno_of(os.close, fd) == "EIO"
+    copies = {it["state"]: it["content"].startswith(data) for it in mount.rescue_copies()}
+    assert copies.items() >= {"partial": True, "incomplete": False}.items()
+    cluster.nodes[0].process.send_signal(signal.SIGCONT)
+    until(lambda: mount.metric("dfs_mount_open_files") == 0, "the file is saved and released")
+    assert [it["content"].startswith(data + b"more") for it in mount.rescue_copies()] == [True]
 
 
 @pytest.mark.root
@@ -134,6 +185,16 @@ def test_a_user_with_too_many_rescue_copies_cannot_write_until_they_are_deleted(
     copy.write_bytes(b"x" * MIB)
     assert errno_of(as_user, 4000, (mount.path / "a").write_bytes, b"a") == errno.ENOSPC
     assert "--conflicts-size" in mount.log()
+    (mount.path / "source").write_bytes(b"source")
+
+    def copy_range():
+        with (
+            opened(mount.path / "source", os.O_RDONLY) as source,
+            opened(mount.path / "a", os.O_WRONLY) as fd,
+        ):
+            os.copy_file_range(source, fd, 6)
+
+    assert errno_of(as_user, 4000, copy_range) == errno.ENOSPC
     as_user(4001, (mount.path / "b").write_bytes, b"b")
     copy.unlink()
 

@@ -2,6 +2,7 @@
 
 import collections
 import errno
+import mmap
 import os
 import random
 import re
@@ -273,6 +274,20 @@ def test_a_reader_of_a_file_that_is_rewritten_elsewhere_gets_estale(a, b, flags)
         assert errno_of(os.pread, fd, 10, 0) == "ESTALE"
         os.fsync(fd)
         assert os.pread(fd, 10, 0) == b"step 22"
+
+
+def test_a_stale_mapping_does_not_reach_the_new_content(a, b):
+    (a / "f").write_bytes(b"o" * 8192)
+    fd = os.open(a / "f", os.O_RDWR)
+    with mmap.mmap(fd, 0) as pages:
+        pages[100:103] = b"MAP"
+        (b / "f").write_bytes(b"N" * 10)
+        until(lambda: os.fstat(fd).st_size != 8192, "the mount has noticed")
+        assert errno_of(os.fsync, fd) == "EIO"
+    assert errno_of(os.close, fd) == "EIO"
+    assert (b / "f").read_bytes() == b"N" * 10
+    (copy,) = b.glob("f.conflict-*")
+    assert b"MAP" in copy.read_bytes()
 
 
 def test_a_put_leaves_readers_their_version_even_if_a_rewrite_follows(cluster, remote, b, new_mount):

@@ -299,6 +299,17 @@ def test_a_new_process_that_cannot_restore_the_state_releases_nothing(new_mount,
         assert is_equal and is_locked(b / "locked")
 
 
+def test_a_state_that_would_take_too_much_memory_refuses_the_takeover(new_mount):
+    mount = new_mount()
+    with opened(mount.path / "f", UPDATE) as fd:
+        (mount.path / "f").unlink()
+        size = os.write(fd, os.urandom(MIB // 4))
+        while size < 128 * MIB:
+            size += os.copy_file_range(fd, fd, size, 0, size)
+        assert "too many unsaved bytes" in refusal(mount)["message"]
+    mount.take_over()
+
+
 @pytest.mark.slow
 def test_without_a_quorum_the_mount_is_not_taken_over(new_cluster, new_mount):
     cluster = new_cluster(nodes=1)

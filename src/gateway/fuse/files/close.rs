@@ -165,10 +165,20 @@ impl Files {
             let Err(errno) = self.commit_content(file, &mut content).await else {
                 return Ok(());
             };
-            let is_ours = {
+            let (descriptors, home) = {
                 let view = file.view.lock();
-                view.descriptors == 0 && view.home == Home::File
+                (view.descriptors, view.home)
             };
+            let is_abandoned = content.refusal.is_some()
+                && content.handle.is_only_replaced()
+                && !self.has_writer(file.id.get());
+            if is_abandoned && descriptors > 0 && home == Home::File {
+                // Only its readers keep the empty content. A later writer would commit it.
+                let cause = Error::failed("a save was refused").at(content.handle.path());
+                self.divert(file, &mut content, &cause).await;
+                return Err(errno);
+            }
+            let is_ours = descriptors == 0 && (home == Home::File || content.awaits_cluster);
             if !is_ours || !content.is_unsaved || self.given_up.is_cancelled() {
                 return Err(errno);
             }
@@ -177,7 +187,9 @@ impl Files {
                 let cause = Error::failed("the file is closed and the cluster or a quota is full");
                 let cause = cause.at(content.handle.path());
                 self.divert(file, &mut content, &cause).await;
-                return Err(errno);
+                if !content.awaits_cluster {
+                    return Err(errno);
+                }
             }
             drop(content);
             sleep(RETRY_PAUSE).await;

@@ -71,6 +71,8 @@ pub(super) struct Content {
     pub is_on_copy: bool,
     /// Whether the changes go to a conflict copy only because the file was removed, which is no error.
     pub is_orphan: bool,
+    /// Whether its last rescue copy lacks changes that only the cluster has, which was not reachable.
+    pub awaits_cluster: bool,
     /// The name of its rescue copy.
     pub local_copy: Option<PathBuf>,
     /// `None` until it is opened for writing.
@@ -161,6 +163,7 @@ impl Content {
             tokens: Vec::new(),
             is_on_copy: false,
             is_orphan: false,
+            awaits_cluster: false,
             local_copy: None,
             writer: None,
         }
@@ -249,6 +252,11 @@ impl View {
     pub(super) fn leave_generation(&mut self) {
         self.epoch += 1;
         self.stale_descriptors = self.descriptors;
+    }
+
+    /// Returns whether the file has moved to a generation that none of its descriptors has followed.
+    pub(super) fn has_only_stale_descriptors(&self) -> bool {
+        self.home == Home::File && self.stale_descriptors >= self.descriptors.max(1)
     }
 
     /// Returns whether the file's locks hold on this mount only, because no other client can write it.

@@ -248,6 +248,8 @@ fn save_content(content: &Content) -> SavedContent {
         tokens,
         is_on_copy,
         is_orphan,
+        // The next attempt to save it sets this again.
+        awaits_cluster: _,
         local_copy,
         writer,
     } = content;

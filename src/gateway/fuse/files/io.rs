@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use dfs_client::{Code, FileSlice};
+use dfs_client::{Code, Error, FileSlice};
 use fuser::{Errno, OpenFlags, WriteFlags};
 use tokio::sync::MutexGuard;
 
@@ -112,6 +112,11 @@ impl Files {
         }
         if !is_mapped {
             caller.ensure_waiting()?;
+        } else if file.view.lock().has_only_stale_descriptors() {
+            // The page is one of the generation that the file has left.
+            let cause = Error::failed("another mount has rewritten a mapped file");
+            let cause = cause.at(content.handle.path());
+            Box::pin(self.divert(file, &mut content, &cause)).await;
         }
         // For an append, the kernel's offset is a size that it has cached.
         let size = content.handle.size();
@@ -251,6 +256,9 @@ impl Files {
         content: &mut Content,
         change: ContentChange<'_>,
     ) -> Result<()> {
+        if let (ContentChange::Copy(..), Some(writer)) = (&change, content.writer) {
+            self.ensure_rescue_space(writer).await?;
+        }
         let size = content.handle.size();
         if let Some((new_size, new_bytes)) = change.demand(size) {
             let admitted = self.admit(file, content, new_size, new_bytes).await;

@@ -61,7 +61,7 @@ async fn commit(user: &User, grant: &DelegationGrant, ops: Vec<Op>) -> OpResult 
     request.extensions.set(&HOLDER);
     request.extensions.set(&QueuedBatch {
         token: grant.token.clone(),
-        sequence: 1,
+        numbers: 1..=1,
         stamps,
     });
     user.mutate(&request, &[]).await.unwrap().remove(0)

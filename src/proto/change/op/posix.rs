@@ -1,6 +1,6 @@
 //! What a mount adds to an operation. `docs/design/interfaces/mount.md` has the rules.
 
-use dfs_core::types::{ETag, FileId};
+use dfs_core::types::{ETag, FileId, Gid, Uid};
 use serde::{Deserialize, Serialize};
 
 /// The conditions and choices of an operation that runs as a system call. The default has none.
@@ -28,6 +28,8 @@ pub struct PosixOptions {
     pub touch: bool,
     /// The sender is a command. Unlike a mount, it may write below a default retention.
     pub is_command: bool,
+    /// The mode, owner and group that the entry must have, or else `Reason::PermissionsChanged`.
+    pub permissions: Option<(u16, Uid, Gid)>,
 }
 
 impl PosixOptions {

@@ -81,7 +81,7 @@ fn delegation_table_encoding_is_stable() {
     fields.set(&HOLDER);
     fields.set(&QueuedBatch {
         token: token(),
-        sequence: 3,
+        numbers: 3..=4,
         stamps: vec![Stamp {
             time: WallTime(4).into(),
             file_id: Some(FileId(5)),

@@ -289,6 +289,7 @@ fn reason_encoding_is_stable() {
             Reason::SnapshotHeld,
             Reason::TooManyHolds,
             Reason::TooManyMonitored,
+            Reason::PermissionsChanged,
         ],
     ]
     .concat();

@@ -21,6 +21,7 @@ pub fn op() -> Op {
         discards: Some(ETAG),
         touch: false,
         is_command: true,
+        permissions: Some((0o640, dfs_core::types::Uid(5), dfs_core::types::Gid(6))),
     })
 }
 

@@ -259,7 +259,13 @@ impl Comparison {
             {
                 return None;
             }
-            Change::Purge if model.is_dir(key) && model.user != User::Admin => return None,
+            // The model does not know who owns a directory.
+            Change::Purge
+                if (model.is_dir(key) || model.hidden.contains_key(key))
+                    && model.user != User::Admin =>
+            {
+                return None;
+            }
             Change::Put(term, legal_hold) => {
                 let retention = term.map(|(mode, ms)| set.retention(mode, ms));
                 put_locked(

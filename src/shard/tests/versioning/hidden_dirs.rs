@@ -173,6 +173,16 @@ fn a_new_directory_can_close_old_versions_but_not_open_them() {
 }
 
 #[test]
+fn hiding_a_directory_lets_no_further_user_purge_it() {
+    let mut set = tree(Enabled, &[]);
+    set.client.user = bob();
+    set.op(delete("/b/d/f", Any, None));
+    set.rejects(purge(D), Reason::OnlyOwnerPurges);
+    set.op(rmdir(D));
+    set.rejects(purge(D), Reason::OnlyOwnerPurges);
+}
+
+#[test]
 fn in_a_sticky_directory_no_other_user_takes_the_history() {
     let mut set = with_hidden(Enabled, &[], 0o777);
     set.op(chmod("/b", 0o1777));

@@ -382,7 +382,6 @@ impl Model {
         if self.hidden.contains_key(key) {
             let below = Vec::from_iter(self.names.extract_if(.., |name, _| is_below(name, key)));
             for version in below.iter().flat_map(|(_, versions)| versions) {
-                self.require(self.may_erase(version), Rule::Permission);
                 self.require(!self.is_locked(version), Rule::Retained);
             }
         }

@@ -122,7 +122,7 @@ class VersionedTree(Tree):
     def mkdir(self, user, path, mode):
         parent = self._parent_to_create(user, path)
         directory = parent.hidden.get(path[-1]) or Directory(user, mode)
-        reject_if(denied=not parent.allows_removal(user, directory))
+        reject_if(denied=not parent.may_remove(user, directory))
         if (directory.owner, directory.mode) != (user, mode):
             self._keep_rights(path, directory)
         directory.owner, directory.mode = user, mode

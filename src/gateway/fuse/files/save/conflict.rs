@@ -5,6 +5,7 @@ use dfs_client::types::{DfsPath, Name};
 use dfs_client::{AttrChanges, Code, Error, Result};
 
 use crate::files::file::{Content, Home, OpenFile};
+use crate::files::follow::is_transient;
 use crate::files::table::Files;
 
 /// Names to try, for conflicts of one file and host within a second.
@@ -44,8 +45,10 @@ impl Files {
                 Box::pin(self.save_locally(content, &error)).await
             }
         };
+        content.awaits_cluster = saved.as_ref().is_err_and(is_transient);
         match &saved {
             Ok(()) => content.is_unsaved = false,
+            Err(_) if content.awaits_cluster => {}
             Err(error) => tracing::error!(
                 %path,
                 %error,

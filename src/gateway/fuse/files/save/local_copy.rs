@@ -126,6 +126,9 @@ impl Files {
     }
 
     /// Saves the changes of an open file, with its other bytes if those are few, and logs where.
+    ///
+    /// # Errors
+    /// Those of the local disk, and an outage that keeps spilled changes from the copy.
     pub(in crate::files) async fn save_locally(
         &self,
         content: &mut Content,
@@ -151,6 +154,8 @@ impl Files {
         for bytes in &changed {
             self.copy_range(handle, bytes.clone(), &mut local).await?;
         }
+        let lacks_changes = !local.missing.is_empty();
+        let outage = local.unreadable.clone().filter(is_transient);
         let unchanged = gaps(&changed, handle.kept_bytes());
         let wants_all =
             writer.may_read && total(&unchanged) <= total(&changed).max(UNCHANGED_BYTES_MAX);
@@ -168,6 +173,7 @@ impl Files {
             cause: cause.message.clone(),
             version: version.filter(|_| missing_bytes > 0),
             missing: joined(local.missing),
+            lacks_changes,
         };
         let copy = self.finish_copy(writer.uid, local.draft, record).await?;
         let copy = copy.display();
@@ -176,7 +182,7 @@ impl Files {
             None => tracing::error!(%path, %copy, missing_bytes, "{message}"),
             Some(error) => tracing::error!(%path, %copy, missing_bytes, %error, "{message}"),
         }
-        Ok(())
+        outage.map_or(Ok(()), Err)
     }
 
     pub(in crate::files) async fn start_copy(

@@ -51,7 +51,7 @@ impl Files {
     ) -> Result<()> {
         if let Some(writer) = content.writer.filter(|_| new_bytes > 0) {
             self.ensure_rescue_space(writer).await?;
-            if let Some(error) = content.handle.take_refusal() {
+            if let Some(error) = content.handle.refusal() {
                 self.allowances.note_failure(&error);
                 return Err(errno::report("write", &error));
             }

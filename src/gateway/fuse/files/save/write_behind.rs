@@ -40,8 +40,10 @@ impl Files {
             return Ok(());
         }
         let delegations = self.inodes.client.delegations();
-        let flushed = match self.inodes.path(self.inodes.file_id(inode)) {
-            Ok(path) => self.bounded(delegations.flush(&path)).await,
+        let id = self.inodes.file_id(inode);
+        let parent_of = |dir| Some(self.inodes.place(dir)?.0);
+        let flushed = match self.inodes.path(id) {
+            Ok(path) => (self.bounded(delegations.flush_entry(&path, id, parent_of))).await,
             Err(_) => self.bounded(delegations.drain()).await,
         };
         flushed.map_err(|error| errno::report("fsync", &error))

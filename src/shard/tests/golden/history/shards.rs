@@ -305,7 +305,7 @@ pub fn delegations(log: &mut Recorder) {
         extensions.set(&HolderId([1; 16]));
         extensions.set(&QueuedBatch {
             token: write.token.clone(),
-            sequence,
+            numbers: sequence..=sequence,
             stamps: vec![stamp],
         });
         log.send(step, FIRST, &request);

@@ -41,7 +41,7 @@ fn queued(
     request.mutation.atomic = true;
     request.mutation.extensions.set(&QueuedBatch {
         token,
-        sequence,
+        numbers: sequence..=sequence,
         stamps,
     });
     request
