@@ -202,7 +202,7 @@ def test_two_generations_that_are_open_at_once_do_not_mix(cluster, remote, a, b)
     (a / "f").write_bytes(old)
     with opened(b / "f", os.O_RDONLY) as first:
         assert os.read(first, 10) == old[:10]
-        cluster.dfs("put", "-", f"{remote}/f", input=new)
+        cluster.dfs("put", "--overwrite", "-", f"{remote}/f", input=new)
         with opened(b / "f", os.O_RDONLY) as second:
             assert os.pread(second, 10**6, 0) == new
             assert os.pread(first, 10**6, 0) == old

@@ -339,7 +339,7 @@ def test_a_lost_content_goes_to_no_user_who_may_only_write_it(cluster, new_mount
         with opened(file, os.O_WRONLY | os.O_TRUNC) as fd:
             os.write(fd, b"secret")
             as_other(append)
-    cluster.dfs("put", "-", "/file", input=b"theirs")
+    cluster.dfs("put", "--overwrite", "-", "/file", input=b"theirs")
     mount.process.send_signal(signal.SIGCONT)
     until(lambda: "saved the queued contents" in mount.log(), "the content is saved")
     (copy,) = mount.path.glob("file.conflict-*")

@@ -163,7 +163,7 @@ def test_replaced_removed_and_snapshot_files_keep_their_versions(new_mount, clus
     with contextlib.ExitStack() as stack:
         names = ["replaced", "removed", ".snap/s/removed"]
         fds = [stack.enter_context(opened(mount.path / name, os.O_RDONLY)) for name in names]
-        (b / "replaced").write_text("new")
+        cluster.dfs("put", "--overwrite", "-", f"{remote}/replaced", input=b"new")
         (b / "removed").unlink()
         alias = stack.enter_context(opened(mount.path / "replaced", os.O_RDONLY))
         mount.take_over()
@@ -292,9 +292,10 @@ def test_a_new_process_that_cannot_restore_the_state_releases_nothing(new_mount,
         fcntl.flock(locked, LOCK_EX)
         (mount.path / "f").unlink()
         os.write(unlinked, data)
-        # The content fits neither in its memory nor in the cluster.
+        # The content fits neither in its memory, nor in its overflow file, nor in the cluster.
         cluster.dfs("quota", "set", remote, "--bytes", "1")
-        assert refusal(mount, "--dirty-size", "1MiB")["code"] == "quota_exceeded"
+        error = refusal(mount, "--dirty-size", "1MiB", "--conflicts-size", "1MiB")
+        assert error["code"] == "quota_exceeded"
         is_equal = os.pread(unlinked, len(data), 0) == data
         assert is_equal and is_locked(b / "locked")
 
