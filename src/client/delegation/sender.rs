@@ -140,6 +140,7 @@ fn rejects_all(cause: &Error) -> bool {
         || cause.code == Code::Denied && cause.reason.is_none()
 }
 
+#[expect(clippy::result_large_err, reason = "once for each batch")]
 fn outputs_of(
     batch: &[QueuedChange],
     response: &ChangeResponse,

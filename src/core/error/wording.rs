@@ -144,7 +144,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::VersionExpired => "the version was dropped while it was read",
         R::NoSuchUpload => "no such upload (it was committed or aborted, or it has expired)",
         R::UploadIncomplete => "the staged content does not have the declared size",
-        R::PermissionsChanged => "another client has changed its mode, owner or group".into(),
+        R::PermissionsChanged => "another client has changed its mode, owner or group",
         R::DelegationRevoked => {
             "the mount was unreachable, and the shard no longer knows its write delegation"
         }

@@ -6,6 +6,7 @@ fails, and a mount freezes. `SEED` repeats the faults of a run, but not their ti
 
 import contextlib
 import mmap
+import multiprocessing
 import os
 import random
 import re
@@ -38,7 +39,8 @@ class Writer:
         self.accepted = {}  # The size of each record by its number.
         self.synced = set()
 
-    def run(self, stop):
+    def run(self, forked, stop):
+        forked.wait(60)
         while not stop.exists():
             # Only a long run of changes in its own directory gets a write delegation.
             for _ in range(self.rng.choice([1, 60])):
@@ -205,15 +207,19 @@ def test_no_accepted_write_is_lost(cluster, mode, tmp_path):
     with contextlib.ExitStack() as stack:
         # The first acts for each local user, and the second as one user of the cluster.
         mounts = [Mount(cluster, flags=flags, user=user) for user in (None, "ann")]
-        writers = []
-        for number, mount in enumerate(mounts):
+        for mount in mounts:
             stack.callback(mount.close)
             mount.start()
+        # A writer that is forked while a process starts would keep that one's pipes open.
+        forked = multiprocessing.Barrier(len(mounts) * len(USERS) + 1)
+        writers = []
+        for number, mount in enumerate(mounts):
             for name, uid in USERS.items():
                 writer = Writer(mount.path / f"{number}/{name}", mount.path / "shared", len(writers) * 10**9)
                 # On the second mount, new entries appear as root's.
                 uid = uid if number == 0 else 0
-                writers.append(background(as_user, uid, writer.run, mounts[0].dir / "stop"))
+                writers.append(background(as_user, uid, writer.run, forked, mounts[0].dir / "stop"))
+        forked.wait(60)
         try:
             Faults(cluster, mounts, random.Random(seed)).run()
         finally:

@@ -100,10 +100,10 @@ def test_a_rescue_during_an_outage_replaces_no_better_copy_and_is_completed(new_
     with subprocess.Popen(command, stdin=subprocess.PIPE, env=cluster.env) as other:
         os.write(fd, data)
         other.communicate(b"\n")
-    assert errno_of(os.fsync, fd) == "EIO"
+    assert errno_of(os.fsync, fd) == errno.EIO
     cluster.nodes[0].process.send_signal(signal.SIGSTOP)
     os.write(fd, b"more")
-    assert errno_of(os.close, fd) == "EIO"
+    assert errno_of(os.close, fd) == errno.EIO
     copies = {it["state"]: it["content"].startswith(data) for it in mount.rescue_copies()}
     assert copies.items() >= {"partial": True, "incomplete": False}.items()
     cluster.nodes[0].process.send_signal(signal.SIGCONT)

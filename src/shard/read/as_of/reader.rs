@@ -82,6 +82,9 @@ impl SnapshotDir {
     }
 }
 
+/// The arguments of [`SnapshotReader::successor`].
+type SuccessorKey = (Inode, Name, (Inode, FileId), usize);
+
 /// Serves one batch of reads. They mostly pass through the same directories, which it caches by
 /// sequence number.
 pub(super) struct SnapshotReader<'a> {
@@ -92,7 +95,7 @@ pub(super) struct SnapshotReader<'a> {
     pub before_last_name: Option<PendingRead>,
     dirs: BTreeMap<(u64, Inode), Option<Rc<SnapshotDir>>>,
     subdirs: BTreeMap<(u64, Inode, Name), Entry>,
-    successors: BTreeMap<(Inode, Name, (Inode, FileId), usize), Option<Bucket>>,
+    successors: BTreeMap<SuccessorKey, Option<Bucket>>,
     steps: Steps,
 }
 
