@@ -13,7 +13,6 @@ use dfs_net::Stream;
 use dfs_proto::call::FragmentHead;
 use dfs_proto::{ClientResponse, PeerResponse, Proof};
 use dfs_store::chunks::{ChunkDisks, ChunkReader, Verification};
-use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,46 +35,24 @@ const CONCURRENT_RANGES_MAX: usize = 8;
 
 impl Chunks {
     /// Checks a client's right to read a range of a chunk. Returns the response that precedes the
-    /// bytes, with the outboard that verifies them. For an erasure-coded chunk the outboard is added
-    /// later, because it may have to come from another node.
-    pub(crate) async fn open_range(
+    /// bytes. Its outboard is added when they are read.
+    pub(crate) fn open_range(
         &self,
         caller: &Caller,
         proof: &Proof,
         range: ChunkRange,
     ) -> Result<ClientResponse> {
-        let len = range.len;
-        let outboard = self.checked_outboard(caller, proof, range).await?;
-        Ok(ClientResponse::Chunk { len, outboard })
-    }
-
-    async fn checked_outboard(
-        &self,
-        caller: &Caller,
-        proof: &Proof,
-        range: ChunkRange,
-    ) -> Result<Bytes> {
-        self.cluster
-            .signer(caller.uid)
-            .verify_range(proof, &range)?;
-        let redundancy = range.chunk.redundancy;
-        if !range.is_valid() || !redundancy.is_valid_for(range.chunk_len) {
+        (self.cluster.signer(caller.uid)).verify_range(proof, &range)?;
+        if !range.is_valid() || !range.chunk.redundancy.is_valid_for(range.chunk_len) {
             return Err(Reason::Invalid(Invalid::Extent).into());
         }
-        if redundancy.is_erasure_coded() {
-            return Ok(Bytes::new());
-        }
-        let replica = FragmentId::from(range.chunk);
-        self.storage.chunk_store().ensure_readable(replica).await?;
-        let outboard = self.storage.chunk_store().outboard(range).await;
-        outboard.inspect_err(|error| self.queue_unreadable(replica, error))
+        Ok(chunk_response(range, Bytes::new()))
     }
 
-    /// Sends the response of [`Chunks::open_range`] and then the range. Returns the code of the
-    /// error if the request failed; `Err` means that the stream itself failed.
+    /// Sends a range that has passed [`Chunks::open_range`]. Returns the code of the error if the
+    /// request failed; `Err` means that the stream itself failed.
     pub(crate) async fn send_to_client(
         self: &Arc<Self>,
-        head: &ClientResponse,
         range: ChunkRange,
         verification: Verification,
         stream: &mut Stream,
@@ -83,43 +60,61 @@ impl Chunks {
         if range.chunk.redundancy.is_erasure_coded() {
             return Box::pin(self.send_coded_range(range, verification, stream)).await;
         }
-        let head = codec::encode(head);
+        let is_short = !range.is_entire() && range.len as usize <= SMALL_PIECE_BYTES;
+        if is_short && verification == Verification::Receiver {
+            let read = async {
+                wait_for_budget(stream, range.len.into()).await?;
+                let (outboard, bytes) = self.read_unverified(range).await?;
+                Ok((chunk_response(range, outboard), vec![bytes]))
+            };
+            let read = Box::pin(read).await;
+            return send_all(stream, read).await;
+        }
+        let fragment = FragmentId::from(range.chunk);
+        let store = self.storage.chunk_store();
+        let outboard = async {
+            store.ensure_readable(fragment).await?;
+            store.outboard(range).await
+        };
+        let head = match outboard.await {
+            Ok(outboard) => codec::encode(&chunk_response(range, outboard)),
+            Err(error) => {
+                self.queue_unreadable(fragment, &error);
+                return send_rejection(stream, error.code, &client_failure(error)).await;
+            }
+        };
         let read = LocalRead {
-            fragment: range.chunk.into(),
-            range: u64::from(range.offset)..range.end(),
+            fragment,
+            range: range.bytes(),
             verification,
         };
         self.send_range(read, head, client_failure, stream).await
     }
 
     /// Like [`Chunks::open_range`], for several ranges of replicated chunks.
-    pub(crate) fn open_ranges<'a>(
-        &'a self,
-        caller: &'a Caller,
-        ranges: &'a [(Proof, ChunkRange)],
-    ) -> BoxFuture<'a, Result<ClientResponse>> {
-        Box::pin(async move {
-            let mut bytes = 0;
-            let mut outboards = Vec::new();
-            for (proof, range) in ranges {
-                bytes += u64::from(range.len);
-                if bytes > RANGES_BYTES_MAX || range.chunk.redundancy.is_erasure_coded() {
-                    return Err(Error::usage(format!(
-                        "ranges that are read together must be replicated, and have at most \
-                         {RANGES_BYTES_MAX} bytes"
-                    )));
-                }
-                outboards.push(self.checked_outboard(caller, proof, *range).await?);
+    pub(crate) fn open_ranges(
+        &self,
+        caller: &Caller,
+        ranges: &[(Proof, ChunkRange)],
+    ) -> Result<ClientResponse> {
+        let mut bytes = 0;
+        for (proof, range) in ranges {
+            bytes += u64::from(range.len);
+            if bytes > RANGES_BYTES_MAX || range.chunk.redundancy.is_erasure_coded() {
+                return Err(Error::usage(format!(
+                    "ranges that are read together must be replicated, and have at most \
+                     {RANGES_BYTES_MAX} bytes"
+                )));
             }
-            Ok(ClientResponse::Outboards(outboards))
-        })
+            self.open_range(caller, proof, *range)?;
+        }
+        Ok(ClientResponse::Outboards(Vec::new()))
     }
 
     /// Like [`Chunks::send_to_client`], after [`Chunks::open_ranges`]. It reads all ranges before it
     /// responds. It does not wait for budget, because the client then asks for each range alone.
     pub(crate) async fn send_ranges(
         &self,
-        head: &ClientResponse,
         ranges: Vec<ChunkRange>,
         stream: &mut Stream,
     ) -> Result<Option<Code>> {
@@ -129,32 +124,21 @@ impl Chunks {
                 stream.charge_response_with_reserve(bytes, RESERVED_EIGHTHS, Duration::ZERO);
             charge.await?;
             let reads = futures::stream::iter(ranges).map(|range| self.read_unverified(range));
-            reads
-                .buffered(CONCURRENT_RANGES_MAX)
-                .boxed()
-                .try_collect::<Vec<Bytes>>()
-                .await
+            let reads = reads.buffered(CONCURRENT_RANGES_MAX).boxed();
+            let (outboards, parts) = reads.try_collect::<(Vec<_>, Vec<_>)>().await?;
+            Ok((ClientResponse::Outboards(outboards), parts))
         };
-        let parts = match read.await {
-            Ok(parts) => parts,
-            Err(error) => return send_rejection(stream, error.code, &client_failure(error)).await,
-        };
-        stream.send_frame(&codec::encode(head)).await?;
-        for part in parts {
-            stream.send_bytes(part).await?;
-        }
-        stream.finish().map(|()| None)
+        let read = read.await;
+        send_all(stream, read).await
     }
 
-    async fn read_unverified(&self, range: ChunkRange) -> Result<Bytes> {
+    /// Returns the outboard and the bytes of a range of a replica.
+    async fn read_unverified(&self, range: ChunkRange) -> Result<(Bytes, Bytes)> {
         let replica = FragmentId::from(range.chunk);
-        let read = async {
-            let reader = self.open_local(replica).await?;
-            let reader = reader.verified_by(Verification::Receiver);
-            read_owned(&reader, range.offset.into()..range.end()).await
-        };
-        read.await
-            .inspect_err(|error| self.queue_unreadable(replica, error))
+        let store = self.storage.chunk_store();
+        store.ensure_readable(replica).await?;
+        let read = store.read_with_outboard(range).await;
+        read.inspect_err(|error| self.queue_unreadable(replica, error))
     }
 
     /// Like [`Chunks::send_range`], for any range of an erasure-coded chunk.
@@ -305,6 +289,27 @@ impl Chunks {
         }
         Ok(head)
     }
+}
+
+fn chunk_response(range: ChunkRange, outboard: Bytes) -> ClientResponse {
+    let len = range.len;
+    ClientResponse::Chunk { len, outboard }
+}
+
+/// Sends a response and the bytes that follow it, or an error response. Returns the error's code.
+async fn send_all(
+    stream: &mut Stream,
+    read: Result<(ClientResponse, Vec<Bytes>)>,
+) -> Result<Option<Code>> {
+    let (head, parts) = match read {
+        Ok(read) => read,
+        Err(error) => return send_rejection(stream, error.code, &client_failure(error)).await,
+    };
+    stream.send_frame(&codec::encode(&head)).await?;
+    for part in parts {
+        stream.send_bytes(part).await?;
+    }
+    stream.finish().map(|()| None)
 }
 
 /// Encodes the error response for a client.

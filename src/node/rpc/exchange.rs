@@ -88,7 +88,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         .record(caller.uid, sample, targets, &response);
     let mut failure = failure_of(&response);
     if let (Some(content), None) = (content, failure) {
-        failure = Box::pin(node.send_content(response, content, bill, incoming.stream)).await?;
+        failure = Box::pin(node.send_content(content, bill, incoming.stream)).await?;
     } else {
         let has_content = matches!(response, ClientResponse::Resolved(_));
         let response = encoded(response, replica);
@@ -309,9 +309,9 @@ impl Node {
                 Box::pin(self.put_chunk(caller, request, bill, stream)).await
             }
             ClientRequest::GetChunk { proof, range, .. } => {
-                self.chunks.open_range(caller, &proof, range).await
+                self.chunks.open_range(caller, &proof, range)
             }
-            ClientRequest::GetRanges(ranges) => self.chunks.open_ranges(caller, &ranges).await,
+            ClientRequest::GetRanges(ranges) => self.chunks.open_ranges(caller, &ranges),
             _ => unreachable!("`execute` passes on only the requests above"),
         }
     }
@@ -350,10 +350,9 @@ impl Node {
         Ok(ClientResponse::PutChunk { copies, proof })
     }
 
-    /// Sends a response and its content once the bill is paid. Returns the code of its error, if any.
+    /// Sends the requested content once the bill is paid. Returns the code of its error, if any.
     async fn send_content(
         &self,
-        head: ClientResponse,
         content: Content,
         mut bill: Bill<'_>,
         mut stream: Stream,
@@ -361,11 +360,9 @@ impl Node {
         bill.pay(&mut stream).await?;
         let (range, verification) = match content {
             Content::Range(range, verification) => (range, verification),
-            Content::Ranges(all) => return self.chunks.send_ranges(&head, all, &mut stream).await,
+            Content::Ranges(all) => return self.chunks.send_ranges(all, &mut stream).await,
         };
-        let sending = self
-            .chunks
-            .send_to_client(&head, range, verification, &mut stream);
+        let sending = self.chunks.send_to_client(range, verification, &mut stream);
         let failure = sending.await?;
         if failure.is_none() && u64::from(range.len) >= PACK_CHUNK_BYTES_MAX {
             // In a task of its own, so that a client that has gone does not delay a shutdown.

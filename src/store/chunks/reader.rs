@@ -1,11 +1,12 @@
 //! Streams a chunk in verified pieces, so that a large chunk is never fully in memory.
 
 use crate::chunks::core::{ChunkHandle, Core};
+use crate::chunks::large::outboard::Outboard;
 use crate::chunks::large::trailer::FragmentTrailer;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::GROUP_BYTES;
-use dfs_core::types::{Compression, FragmentId};
+use dfs_core::outboard;
+use dfs_core::types::{ChunkRange, Compression, FragmentId};
 use futures::future::BoxFuture;
 use std::ops::Range;
 use std::sync::Arc;
@@ -96,26 +97,44 @@ impl ChunkReader {
         })
     }
 
-    /// Returns the bytes of `outer` before and after `inner`. Both must lie within the fragment.
-    pub(super) async fn read_margins(
-        &self,
-        outer: Range<u64>,
-        inner: Range<u64>,
-    ) -> Result<(Bytes, Bytes)> {
-        let before = outer.start..inner.start;
-        let after = inner.end..outer.end;
-        if before.is_empty() || after.is_empty() || inner.end - inner.start > GROUP_BYTES {
-            return Ok((
-                self.read_range(before).await?,
-                self.read_range(after).await?,
-            ));
+    /// Returns the outboard of a valid range of this replica.
+    pub(super) async fn outboard(&self, range: ChunkRange) -> Result<Bytes> {
+        let Some(stored) = self.stored_outboard() else {
+            let bytes = self.read_range(0..self.chunk_len()).await?;
+            let hash = move || outboard::from_chunk(&range, &bytes);
+            return Ok(self.core.env.run_blocking(hash).await);
+        };
+        let groups = stored.align_to_groups(range.bytes());
+        let before = self.read_range(groups.start..range.offset.into()).await?;
+        let after = self.read_range(range.end()..groups.end).await?;
+        Ok(stored.for_range(&range, &before, &after))
+    }
+
+    /// Returns the outboard and the bytes of a valid range. They keep at most twice their size in memory.
+    pub(super) async fn read_with_outboard(&self, range: ChunkRange) -> Result<(Bytes, Bytes)> {
+        let stored = self.stored_outboard();
+        let read = stored.map_or(0..self.chunk_len(), |it| it.align_to_groups(range.bytes()));
+        let skipped = (u64::from(range.offset) - read.start) as usize;
+        let all = self.read_range(read).await?;
+        let (before, rest) = all.split_at(skipped);
+        let (wanted, after) = rest.split_at(range.len as usize);
+        let outboard = match stored {
+            _ if range.is_entire() => Bytes::new(),
+            Some(stored) => stored.for_range(&range, before, after),
+            None => self.outboard(range).await?,
+        };
+        if 2 * wanted.len() < all.len() {
+            return Ok((outboard, Bytes::copy_from_slice(wanted)));
         }
-        let all = self.read_range(outer).await?;
-        let index = |offset: u64| (offset - before.start) as usize;
-        Ok((
-            all.slice(..index(before.end)),
-            all.slice(index(after.start)..),
-        ))
+        Ok((outboard, all.slice_ref(wanted)))
+    }
+
+    fn stored_outboard(&self) -> Option<&Outboard> {
+        match &self.handle {
+            ChunkHandle::Large(chunk) => Some(chunk.verifier.chunk_outboard()),
+            ChunkHandle::Packed(chunk) => Some(chunk.outboard()),
+            ChunkHandle::Small(..) => None,
+        }
     }
 
     async fn read_range(&self, range: Range<u64>) -> Result<Bytes> {

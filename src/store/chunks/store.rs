@@ -3,7 +3,7 @@
 use crate::chunks::background::appender::Appender;
 use crate::chunks::background::{compaction, save};
 use crate::chunks::check;
-use crate::chunks::core::{ChunkHandle, Core, stopped};
+use crate::chunks::core::{Core, stopped};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::Index;
 use crate::chunks::index::rows::{ChunkUsage, Location};
@@ -17,7 +17,6 @@ use crate::chunks::recovery;
 use crate::chunks::recovery::findings::Recovered;
 use bytes::Bytes;
 use dfs_core::error::{Invalid, Reason, Result};
-use dfs_core::outboard;
 use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, Compression, FragmentId, Redundancy};
 use dfs_env::{Env, KvEngine};
 use futures::future::BoxFuture;
@@ -180,28 +179,31 @@ impl ChunkStore {
         if range.is_entire() {
             return Ok(Bytes::new());
         }
+        self.open_range(range).await?.outboard(range).await
+    }
+
+    /// Returns the [outboard](Self::outboard) and the unverified bytes of a range, with one read of the disk.
+    ///
+    /// # Errors
+    /// As for the outboard.
+    pub async fn read_with_outboard(&self, range: ChunkRange) -> Result<(Bytes, Bytes)> {
+        self.open_range(range)
+            .await?
+            .read_with_outboard(range)
+            .await
+    }
+
+    async fn open_range(&self, range: ChunkRange) -> Result<ChunkReader> {
         let invalid = || Err(Reason::Invalid(Invalid::Extent).into());
         if !range.is_valid() || range.chunk.redundancy.is_erasure_coded() {
             return invalid();
         }
-        // Wrong bytes give wrong values, which the client notices like wrong bytes of the range.
         let reader = self.open_read(range.chunk.into()).await?;
-        let reader = reader.verified_by(Verification::Receiver);
         if reader.chunk_len() != u64::from(range.chunk_len) {
             return invalid();
         }
-        let stored = match &reader.handle {
-            ChunkHandle::Large(chunk) => chunk.verifier.chunk_outboard(),
-            ChunkHandle::Packed(chunk) => chunk.outboard(),
-            ChunkHandle::Small(bytes, _) => {
-                let bytes = bytes.clone();
-                let hash = move || outboard::from_chunk(&range, &bytes);
-                return Ok(self.core.env.run_blocking(hash).await);
-            }
-        };
-        let groups = stored.align_to_groups(range.bytes());
-        let (before, after) = reader.read_margins(groups, range.bytes()).await?;
-        Ok(stored.for_range(&range, &before, &after))
+        // Wrong bytes give a wrong outboard, which the client notices like wrong bytes of the range.
+        Ok(reader.verified_by(Verification::Receiver))
     }
 
     /// Opens a fragment for streaming.

@@ -177,6 +177,13 @@ impl ChunkDisks {
         })
     }
 
+    /// See [`ChunkStore::read_with_outboard`].
+    pub fn read_with_outboard(&self, range: ChunkRange) -> BoxFuture<'_, Result<(Bytes, Bytes)>> {
+        self.read_any(range.chunk.into(), move |store| async move {
+            store.read_with_outboard(range).await
+        })
+    }
+
     /// See [`ChunkStore::open_read`].
     pub fn open_read(&self, id: FragmentId) -> BoxFuture<'_, Result<ChunkReader>> {
         self.read_any(id, move |store| async move { store.open_read(id).await })

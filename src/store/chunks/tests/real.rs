@@ -70,6 +70,9 @@ async fn packed_and_large_chunks_have_the_outboard_that_readers_expect() {
         for range in aligned.into_iter().chain(cut) {
             let expected = outboard::from_chunk(&range, &bytes);
             assert_eq!(store.outboard(range).await.unwrap(), expected);
+            let wanted = store.read(range.chunk.into(), range.offset.into(), range.len.into());
+            let both = (expected, wanted.await.unwrap());
+            assert_eq!(store.read_with_outboard(range).await.unwrap(), both);
         }
         let unaligned = store.outboard(part(1, group)).await;
         assert_eq!(unaligned.unwrap_err().code, Code::Usage);
