@@ -39,6 +39,11 @@ impl Fs<'_> {
             Ok(info) if info.kind() == Kind::Dir => {
                 self.undelete_entries(path, &mut record).await?
             }
+            // Only a hidden directory has a trash under the name of a file.
+            Ok(_) if self.deleted(path, ReadLevel::Linearizable).await.is_ok() => {
+                let error = Error::new(Code::Exists, "a file has the name of a removed directory");
+                return record(path, Err(error.at(path)));
+            }
             Ok(_) => return Ok(()),
             Err(error) => return record(path, Err(error)),
         }

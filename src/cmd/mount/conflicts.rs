@@ -18,7 +18,7 @@ pub(super) fn list(dirs: &RescueDirs, cx: &Context) -> Outcome {
         return cx.out.json(&RescueCopiesJson { copies });
     }
     if found.is_empty() {
-        return cx.advise("there are no rescue copies on this machine");
+        return cx.advise(format_args!("there are no rescue copies in {dirs}"));
     }
     let mut table = Table::new(&["SAVED", "SIZE", "STATE", "PATH", "COPY"]);
     for copy in &found {
@@ -32,7 +32,10 @@ pub(super) fn list(dirs: &RescueDirs, cx: &Context) -> Outcome {
         ]);
     }
     cx.out.text(table)?;
-    cx.advise("COPY.json has the cause, and the ranges that a partial copy lacks; delete both when you are done")
+    cx.advise(
+        "copy only a complete copy back to its PATH: any other has zeros in the ranges that COPY.json \
+         lists; delete both when you are done",
+)
 }
 
 fn document(copy: &RescueCopy) -> RescueCopyJson<'_> {

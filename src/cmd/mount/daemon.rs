@@ -31,6 +31,10 @@ pub fn is_child() -> bool {
 /// # Errors
 /// The exit status of a child that has failed. It has printed its error.
 pub fn start(args: &[OsString], quiet: bool) -> Outcome {
+    if std::process::id() == 1 {
+        let why = "a daemon would be killed when process 1 of its container exits";
+        return Err(Error::usage(why).hint("leave out --daemon").into());
+    }
     let failed = |e: io::Error| Error::failed(format!("cannot start the daemon ({e})"));
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     command.args(&args[1..]).env(CHILD_VARIABLE, "1");

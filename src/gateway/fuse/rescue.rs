@@ -11,6 +11,8 @@
 
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::fmt;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{
@@ -98,7 +100,8 @@ impl RescueDirs {
     pub fn list(&self) -> io::Result<Vec<RescueCopy>> {
         let mut dirs = Vec::from_iter(self.own.clone());
         if geteuid().is_root() {
-            dirs.extend(entries(&self.shared)?.into_iter().map(|(dir, _)| dir));
+            let all = entries(&self.shared)?.into_iter().map(|(dir, _)| dir);
+            dirs.extend(all.filter(|dir| name_of(dir).parse::<u32>().is_ok()));
         } else {
             dirs.push(self.shared.join(own_uid().to_string()));
         }
@@ -107,7 +110,8 @@ impl RescueDirs {
         let mut copies = Vec::new();
         for dir in dirs {
             for (file, metadata) in entries(&dir)? {
-                if metadata.is_file() && file.extension().is_none_or(|it| it != RECORD) {
+                let is_record = file.extension().is_some_and(|it| it == RECORD);
+                if metadata.is_file() && !is_record && name_of(&file).contains(".conflict-") {
                     let record = read_record(&file.with_added_extension(RECORD));
                     copies.push(RescueCopy {
                         file,
@@ -178,6 +182,15 @@ impl RescueDirs {
     }
 }
 
+impl fmt::Display for RescueDirs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(own) = self.own.as_ref().filter(|it| !it.starts_with(&self.shared)) {
+            write!(f, "{} or ", own.display())?;
+        }
+        write!(f, "{}", self.shared.join("UID").display())
+    }
+}
+
 impl Draft {
     fn create(target: PathBuf, owner: Option<u32>, size: u64) -> io::Result<Draft> {
         let file = create_new(&target.with_added_extension(UNFINISHED), owner)?;
@@ -224,6 +237,10 @@ impl Draft {
     }
 }
 
+fn name_of(path: &Path) -> Cow<'_, str> {
+    path.file_name().unwrap_or_default().to_string_lossy()
+}
+
 fn own_uid() -> u32 {
     geteuid().as_raw()
 }
@@ -245,7 +262,11 @@ fn entries(dir: &Path) -> io::Result<Vec<(PathBuf, fs::Metadata)>> {
     use io::ErrorKind::{NotADirectory, NotFound};
     let listed = match fs::read_dir(dir) {
         Err(error) if matches!(error.kind(), NotFound | NotADirectory) => return Ok(Vec::new()),
-        listed => listed?,
+        Err(error) => {
+            let message = format!("{}: {error}", dir.display());
+            return Err(io::Error::new(error.kind(), message));
+        }
+        Ok(listed) => listed,
     };
     let found = listed.flatten();
     Ok(Vec::from_iter(
@@ -268,9 +289,13 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let dirs = RescueDirs::new(Some(top.path().join("new")), None);
         let listed = || Vec::from_iter(dirs.list().unwrap().into_iter().map(|it| it.record));
+        fs::create_dir_all(top.path().join("new/photos")).unwrap();
+        fs::write(top.path().join("new/photos/a.conflict-h"), "").unwrap();
         assert_eq!(listed(), []);
         for missing in [vec![(1, 2)], Vec::new()] {
-            let draft = dirs.create(own_uid(), Path::new("f"), 3).unwrap();
+            let draft = dirs
+                .create(own_uid(), Path::new("f.conflict-h"), 3)
+                .unwrap();
             assert!(listed().contains(&None));
             let record = RescueRecord {
                 missing,

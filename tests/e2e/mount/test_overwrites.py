@@ -4,6 +4,8 @@ import mmap
 import os
 import random
 
+import pytest
+
 from e2e.harness import MIB, fallocate, opened, random_bytes
 
 CREATE = os.O_RDWR | os.O_CREAT | os.O_EXCL
@@ -62,3 +64,25 @@ def test_a_file_with_many_short_extents_is_read_in_fewer_requests(a, new_mount):
     reader = new_mount()
     assert (reader.path / "f").read_bytes() == data
     assert reader.metric("dfs_mount_cluster_requests_total", call="get_chunk") < 2 * len(offsets)
+
+
+@pytest.mark.parametrize("policy", [[], ["--ec", "2+1"], ["--compress"]], ids=str)
+def test_pages_are_overwritten_and_read_without_their_neighbours(cluster, remote, a, new_mount, policy):
+    if policy:
+        cluster.dfs("policy", "set", remote, *policy)
+    data = bytearray(random_bytes(2 * MIB, 4) + bytes(MIB) + b"end")
+    (a / "f").write_bytes(data)
+    # Also the pages at both ends of the groups, of the fragments and of the file.
+    pages = [1, 15, 16, 100, 383, 384, 399, 400, 600, 767]
+    with opened(a / "f", os.O_RDWR) as fd:
+        for page in pages:
+            data[page * 4096 : (page + 1) * 4096] = new = random_bytes(4096, page)
+            os.pwrite(fd, new, page * 4096)
+            os.fsync(fd)
+    reader = new_mount()
+    others = [768, 700, 401, 382, 200, 17, 2]
+    with opened(reader.path / "f", os.O_RDONLY | os.O_DIRECT) as fd:
+        for page in others:
+            assert os.pread(fd, 4096, page * 4096) == data[page * 4096 : (page + 1) * 4096]
+    assert reader.metric("dfs_chunk_cache_fetched_bytes_total") <= 4096 * len(others)
+    assert cluster.dfs("cat", f"{remote}/f").stdout == data

@@ -458,6 +458,14 @@ def test_process_1_is_taken_over_only_from_another_pid_namespace(new_mount):
     assert (mount.path / "f").read_text() == "a"
 
 
+@pytest.mark.root
+def test_a_daemon_that_would_die_with_its_container_takes_nothing_over(new_mount):
+    mount = new_mount()
+    inside = ["unshare", "--pid", "--fork", *mount.command]
+    assert "process 1" in refusal(mount, "--daemon", command=inside)["message"]
+    (mount.path / "served").mkdir()
+
+
 def test_a_state_with_an_item_in_each_list_is_restored(new_mount, cluster, remote, b):
     """`MOUNT_BLESS=1` records its messages for the test of their layout, unless that was released."""
     mount = new_mount("--dirty-size", "1MiB")

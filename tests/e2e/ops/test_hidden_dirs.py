@@ -98,7 +98,7 @@ def test_a_purge_erases_hidden_directories_also_entry_by_entry(cluster, s3, buck
     for path in ["d/gone/deep/f", "own/f"]:
         cluster.dfs(*user, "put", "-", f"{top}/{path}", input=b"x")
     cluster.dfs(*user, "rm", "-r", f"{top}/d/gone", f"{top}/own")
-    assert b"holds history  own/" in cluster.dfs("undelete", "--list", top).stdout
+    assert b"hidden  own/" in cluster.dfs("undelete", "--list", top).stdout
     dry_run = cluster.dfs(*user, "rm", "-r", "--purge", "--dry-run", f"{top}/own")
     assert b"erase" in dry_run.stdout + dry_run.stderr
     cluster.dfs(*user, "rm", "-r", "--purge", f"{top}/d", f"{top}/own")
@@ -136,6 +136,15 @@ def test_a_public_version_in_a_hidden_directory_is_reported(cluster, s3, bucket,
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
     assert f"{top}/d/f".encode() in cluster.dfs("access", "--public", top, status=None).stdout
     s3.delete_bucket_policy(Bucket=bucket)
+
+
+def test_undelete_says_what_it_leaves(cluster, s3, bucket, top):
+    put(s3, bucket, "d/f", b"old")
+    cluster.dfs("rm", "-r", f"{top}/d")
+    put(s3, bucket, "d", b"file")
+    assert b"rename it" in cluster.dfs("undelete", "-r", f"{top}/d", status=4).stderr
+    cluster.dfs("mv", f"{top}/d", f"{top}/file")
+    assert b"add -r" in cluster.dfs("undelete", f"{top}/d").stderr
 
 
 def test_a_directory_with_a_ceiling_stays(cluster, s3, bucket, top):

@@ -66,7 +66,18 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         let hint = "`dfs undelete -r` restores the files that were removed below it";
         return Err(replace_hint(error.clone(), hint).into());
     }
-    show_changed(cx, &path, None, &changed.map_err(hint)?)
+    let changed = changed.map_err(hint)?;
+    if !cx.quiet()
+        && !cx.json()
+        && let Ok(EntryInfo::Dir(dir)) = client.fs().stat(&path, ReadLevel::Linearizable).await
+        && dir.has_markers()
+        && dir.stats.entries == 0
+    {
+        print_note(format_args!(
+            "{path}: restored the empty directory; add -r for the files that were in it"
+        ));
+    }
+    show_changed(cx, &path, None, &changed)
 }
 
 /// Goes on after a failure below `top`, unless the remaining entries would wait for the same timeout.
@@ -112,7 +123,7 @@ fn list(cx: &Context, path: &DfsPath, deleted: &[DeletedInfo]) -> Outcome {
         let slash = if entry.kind == Kind::Dir { "/" } else { "" };
         let left = match entry.kind {
             Kind::DeleteMarker => "delete marker".to_owned(),
-            Kind::Dir if entry.left_ms == Effect::KEPT_FOREVER => "holds history".to_owned(),
+            Kind::Dir if entry.left_ms == Effect::KEPT_FOREVER => "hidden".to_owned(),
             _ => format!(
                 "{:>8} left",
                 human_duration(Duration::from_millis(entry.left_ms))

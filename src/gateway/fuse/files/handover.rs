@@ -107,7 +107,8 @@ impl Files {
             Err(errno) if errno != Errno::EAGAIN && view.home == Home::File => {
                 let cause = std::io::Error::from_raw_os_error(errno.code());
                 let error = Error::failed(format!("cannot commit this open file ({cause})"));
-                Err(error.at(content.handle.path()))
+                let hint = "the old process serves on; remove the cause, and try again";
+                Err(error.at(content.handle.path()).hint(hint))
             }
             _ => Ok(()),
         }

@@ -114,7 +114,8 @@ impl MountPoint {
         {
             if kind != FILE_SYSTEM_TYPE || !self.is_dead() {
                 let error = Error::new(Code::Exists, format!("already mounted ({kind})"));
-                let hint = "unmount it with `fusermount3 -u`, or choose another directory";
+                let hint = "unmount it with `fusermount3 -u`, choose another directory, or replace \
+                            the process of a dfs mount with --takeover";
                 return Err(error.at(self.0.display()).hint(hint));
             }
             self.detach()?;
@@ -137,7 +138,7 @@ impl MountPoint {
         };
         let name = entry.file_name();
         let why = format!(
-            "the mount point has local entries, such as {}",
+            "the mount point has local entries, such as `{}`",
             name.display()
         );
         let hint =
