@@ -112,7 +112,7 @@ def test_a_mount_point_whose_process_does_not_respond_is_explained(new_mount, tm
 def test_a_mount_hides_local_files_only_on_request(new_mount):
     mount = new_mount(start=False)
     (mount.path / "result").write_text("written while nothing was mounted")
-    assert "such as result" in fails(mount, 4)
+    assert "such as `result`" in fails(mount, 4)
     mount.command.insert(-2, "--allow-non-empty")
     mount.start()
     assert os.listdir(mount.path) == []
