@@ -1,6 +1,7 @@
 """Fixtures for the tests of `dfs mount`."""
 
 import contextlib
+import os
 
 import pytest
 
@@ -86,3 +87,8 @@ def pytest_runtest_call(item):
     marker, is_slow = item.get_closest_marker("seconds"), item.get_closest_marker("slow")
     with watchdog.limit(marker.args[0] if marker else 600 if is_slow else 60):
         return (yield)
+
+
+def pytest_runtest_setup(item):
+    if item.get_closest_marker("pid") and os.environ.get("MOUNT_PID_NAMESPACE") == "1":
+        pytest.skip("the mount does not learn the caller's pid")

@@ -7,7 +7,16 @@ import sys
 
 import pytest
 
-from e2e.harness import as_user, background, copy_file_range, errno_of, opened, run
+from e2e.harness import (
+    RENAME_EXCHANGE,
+    as_user,
+    background,
+    copy_file_range,
+    errno_of,
+    opened,
+    renameat2,
+    run,
+)
 from e2e.mount.test_faults import MKDIR, is_pending, suspended
 
 pytestmark = pytest.mark.root
@@ -39,6 +48,15 @@ def test_a_copy_has_what_was_added_before_its_open(a, new_contained_mount, copy,
         with opened(top / "f", os.O_RDONLY) as source:
             assert copy(source, target, 10_000) == 5004
     assert (a / "g").read_bytes() == (a / "f").read_bytes()
+
+
+def test_an_open_finds_the_file_that_has_taken_a_listed_name(a, new_contained_mount):
+    top = new_contained_mount().path
+    for name in "fg":
+        (a / name).write_text(name)
+    assert sorted(it.stat().st_size for it in top.iterdir()) == [1, 1]
+    renameat2(a / "f", a / "g", RENAME_EXCHANGE)
+    assert [(top / name).read_text() for name in "fg"] == ["g", "f"]
 
 
 def test_every_open_is_checked_against_the_newest_mode(a, new_contained_mount):

@@ -45,6 +45,7 @@ def test_a_write_with_o_dsync_is_committed_before_it_returns(a, b, access):
         assert (b / "f").read_bytes() == b"x"
 
 
+@pytest.mark.pid
 def test_a_redirection_makes_one_version(a, cluster, remote):
     (a / "f").write_text("first")
     sh("echo x > f; printf yy | dd of=f status=none; { /bin/true; echo zzz; } > f", cwd=a)
@@ -273,6 +274,7 @@ def test_a_tree_that_was_removed_entry_by_entry_is_undeleted(a, b, cluster, remo
     assert cluster.dfs("undelete", "-r", remote).stdout == b""
 
 
+@pytest.mark.pid
 def test_a_new_file_costs_two_changes_and_no_resolve(a, cluster):
     def calls():
         pattern = r'^dfs_call_seconds_count\{call="(mutate|resolve)"\} (\d+)$'

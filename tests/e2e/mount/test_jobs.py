@@ -98,6 +98,7 @@ def test_on_strict_mounts_the_later_write_wins(a, new_mount):
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
+@pytest.mark.pid
 def test_the_attributes_of_a_file_that_was_removed_elsewhere_can_be_changed(a, b, is_replaced):
     (a / "new").touch(0o644)
     with opened(b / "f", UPDATE) as fd:

@@ -158,6 +158,9 @@ impl Files {
             Err(error) => (self.inodes.stale_open(id, error).await, None),
         };
         if errno == Errno::ESTALE {
+            if let Some(other) = newest.as_ref().filter(|_| caller.pid.is_none()) {
+                Box::pin(self.await_former_name(other.stat.id, id)).await;
+            }
             let found = newest.map(|newest| (newest.stat.clone(), Some(newest)));
             self.retry(caller, inode, place, found);
         }

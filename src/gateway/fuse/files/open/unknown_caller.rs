@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use dfs_client::types::FileId;
 use fuser::Errno;
 use tokio::time::sleep;
 
@@ -12,6 +13,7 @@ use crate::attr::Stat;
 use crate::errno::{self, Result};
 use crate::files::file::OpenFile;
 use crate::files::table::Files;
+use crate::inodes::MAX_AGE;
 
 impl Files {
     /// Fails with ESTALE if the kernel may have checked an open that `arrived` then against other
@@ -30,6 +32,14 @@ impl Files {
         self.inodes.notifier.invalidate_attrs(file.inode);
         sleep(settled.saturating_sub(self.clock())).await;
         Err(Errno::ESTALE)
+    }
+
+    /// Waits until the kernel has forgotten the former name of the file that has taken that of `replaced`.
+    /// The second attempt could otherwise have come by that name, and would get ESTALE too.
+    pub(super) async fn await_former_name(&self, id: FileId, replaced: FileId) {
+        if id != replaced && self.inodes.is_name_cached(id, self.clock()) {
+            sleep(MAX_AGE).await;
+        }
     }
 
     /// Tells the kernel that the file has grown. `copy_file_range` and `sendfile` would stop at the
