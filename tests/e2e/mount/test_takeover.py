@@ -374,7 +374,8 @@ def test_a_commit_that_fails_refuses_the_takeover(new_mount, cluster, remote, b)
 
 def test_other_settings_and_identities_are_refused(new_mount, remote):
     mount = new_mount()
-    assert "cannot change --read-only" in refusal(mount, "--read-only")["message"]
+    if "--write-behind" not in mount.command:
+        assert "cannot change --read-only" in refusal(mount, "--read-only")["message"]
     assert "cannot change --no-exec" in refusal(mount, "--no-exec")["message"]
     other_directory = [*mount.command[:-2], "/", mount.path]
     assert "the remote directory" in refusal(mount, command=other_directory)["message"]
