@@ -52,7 +52,7 @@ pub struct Delegation {
     pub recalled: Option<ShardTime>,
     /// The file ids that the holder has not used.
     pub file_ids: Range<u64>,
-    /// That of the last queued batch that was applied; 0: none was.
+    /// The number of the last queued change that was applied; 0: none was.
     pub sequence: u64,
     /// Of a write delegation, the directories below `dir` that had a quota at the grant.
     pub quota_dirs: Vec<Inode>,
