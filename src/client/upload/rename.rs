@@ -131,8 +131,9 @@ impl CopyRename<'_> {
         target.attrs = writer.attrs_of_copy(&source).await?;
         let atime = source.file.attrs.extensions.get();
         target.attrs.changes.atime = atime.map(|AccessTime(time)| time);
-        // An upload is reserved while the target still exists.
-        let mut write = Box::pin(writer.prepare_content(target, occupant, &source)).await?;
+        // An upload is reserved while the target still exists, which the user need not be able to write.
+        let write = writer.prepare_content(target, Precondition::Any, &source);
+        let mut write = Box::pin(write).await?;
         write.precondition = Precondition::Absent;
         let ops = self.ops(current, occupant, &write);
         let change = ChangeRequest {

@@ -58,7 +58,11 @@ pub(crate) fn reserve(
             access::target(batch, caller, path)?;
         }
         let request = WriteRequest::reservation(precondition, false);
-        writable::find(batch, caller, &location, request)?;
+        let found = writable::find(batch, caller, &location, request).map(drop);
+        match precondition {
+            Precondition::Any => writable::unless_replaceable(batch, caller, &location, found)?,
+            _ => found?,
+        }
     }
     reserve_at(batch, caller, &location, id)
 }

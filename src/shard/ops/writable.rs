@@ -2,7 +2,7 @@
 
 use crate::ops::access;
 use crate::schema::records::Entry;
-use crate::schema::reject::{StepResult, reject};
+use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
@@ -10,7 +10,7 @@ use crate::state::{attrs, permission, tags};
 use crate::versioning::tree;
 use dfs_access::policy::{Fact, Values};
 use dfs_access::{Acls, Action, Details, Role, Rule, Subject};
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{
     Attrs, ChargedTo, FileInfo, Kind, OverwriteRule, Precondition, SET_ID_BITS, Uid,
 };
@@ -117,14 +117,32 @@ pub(crate) fn continue_upload(
 ) -> StepResult<()> {
     let found = resolve::find(batch, location.parent, &location.name)?;
     let (action, subject) = action_on(found.as_ref().map(|found| &found.entry), Kind::File);
-    access::require(
-        batch,
-        caller,
-        action,
-        location,
-        subject,
-        access::as_if_open(),
-    )
+    let details = access::as_if_open();
+    let writable = access::require(batch, caller, action, location, subject, details);
+    unless_replaceable(batch, caller, location, writable)
+}
+
+/// Lifts the denial of an upload if the caller may remove the file and create another. A move by a
+/// copy does that in one request, after its upload.
+pub(crate) fn unless_replaceable(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    writable: StepResult<()>,
+) -> StepResult<()> {
+    if !matches!(&writable, Err(OpError::Rejected(why)) if why.reason.code() == Code::Denied) {
+        return writable;
+    }
+    let Some(found) = resolve::find(batch, location.parent, &location.name)? else {
+        return writable;
+    };
+    let (action, details) = (Action::Create, access::as_if_open());
+    let replaceable = access::unlink(batch, caller, location, &found.entry)
+        .and_then(|()| access::require(batch, caller, action, location, Subject::Name, details));
+    match replaceable {
+        Err(OpError::Rejected(_)) => writable,
+        other => other,
+    }
 }
 
 fn action_on(replaced: Option<&Entry>, new: Kind) -> (Action, Subject<'_>) {

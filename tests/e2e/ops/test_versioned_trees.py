@@ -107,6 +107,18 @@ def test_a_moved_file_inherits_nothing_from_the_one_it_replaces(cluster, v):
     assert cluster.json("stat", f"{v}/shared").items() >= {"owner": "mover", "group": "movers"}.items()
 
 
+def test_a_move_that_stores_chunks_again_needs_no_right_on_the_replaced_file(cluster, directory, v):
+    user = cluster.login("uploader")
+    data = random_bytes(5 * MIB)
+    cluster.dfs("mkdir", "--mode", "777", f"{directory}/weak")
+    cluster.dfs("policy", "set", f"{directory}/weak", "--replicas", "1", "--allow-lower-tolerance")
+    cluster.dfs("chmod", "777", v)
+    put(cluster, f"{directory}/weak/f", data, user)
+    put(cluster, f"{v}/f")
+    cluster.dfs(*user, "mv", "--overwrite", f"{directory}/weak/f", f"{v}/f")
+    assert read(cluster, f"{v}/f") == data
+
+
 def test_a_batch_copies_a_version_from_behind_a_marker(cluster, v):
     put(cluster, f"{v}/f", b"old")
     cluster.dfs("rm", f"{v}/f")
