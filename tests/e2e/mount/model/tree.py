@@ -80,11 +80,16 @@ class Directory(Entry):
     hidden: dict = field(default_factory=dict)  # The directories that were removed with markers below them.
     has_quota: bool = False
     has_policy: bool = False
+    original: "Directory" = None  # In a snapshot: the directory that it was taken of.
+
+    def allows(self, user, access):
+        now = self.original and Entry(self.original.owner, self.original.mode | 0o700)
+        return super().allows(user, access) and (not now or now.allows(user, access))
 
     def frozen(self):
         """Returns a copy without old versions, trash and snapshots."""
         entries = {name: entry.frozen() for name, entry in self.entries.items()}
-        return Directory(self.owner, self.mode, entries)
+        return Directory(self.owner, self.mode, entries, original=self)
 
     def all_snapshots(self):
         """Yields the path and root of each snapshot of this directory and of those below it."""

@@ -121,7 +121,7 @@ class VersionedTree(Tree):
 
     def mkdir(self, user, path, mode):
         parent = self._parent_to_create(user, path)
-        directory = parent.hidden.get(path[-1]) or Directory(user, mode)
+        directory = replace(parent.hidden.get(path[-1]) or Directory(user, mode))
         reject_if(denied=not parent.may_remove(user, directory))
         if (directory.owner, directory.mode) != (user, mode):
             self._keep_rights(path, directory)

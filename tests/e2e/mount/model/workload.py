@@ -190,7 +190,18 @@ class Workload:
     def snapshot_read(self):
         """Returns an operation that reads from a snapshot, followed by its arguments."""
         top, root = self.choose([*self.tree.root.all_snapshots()])
-        path, entry = self.choose([*root.walk(top)])
+        live = dict(self.tree.root.walk())
+        # Whether the present mode of a directory that has moved counts, depends on the shards.
+        uncertain = [
+            (*top, *path)
+            for path, it in root.walk()
+            if isinstance(it, Directory)
+            and it.original.mode != it.mode
+            and live.get((*top[:-2], *path)) is not it.original
+        ]
+        path, entry = self.choose(
+            [(path, it) for path, it in root.walk(top) if all(path[: len(dir)] != dir for dir in uncertain)]
+        )
         if isinstance(entry, File):
             return self.choose([["read", path], ["copy", path, self._name(File)]])
         return self.choose([["list", path], ["read", (*path, self.choose(FILE_NAMES))]])
