@@ -213,7 +213,6 @@ def test_two_generations_that_are_open_at_once_do_not_mix(cluster, remote, a, b)
 
 @pytest.mark.parametrize("by_rename", [False, True])
 @pytest.mark.parametrize("count", [6, pytest.param(300, marks=pytest.mark.slow)])
-@pytest.mark.pid
 def test_readers_of_a_file_that_keeps_being_replaced_get_one_content(a, b, by_rename, count):
     """A rewrite with `O_TRUNC` makes open descriptors stale, but fails no `open`."""
     (a / "f").write_bytes(b"\0")

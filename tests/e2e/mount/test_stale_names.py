@@ -325,10 +325,7 @@ BY_NAME = {
 
 
 @pytest.mark.parametrize("count", [200, pytest.param(10_000, marks=pytest.mark.slow)])
-def test_calls_by_name_get_no_estale_while_another_mount_changes_the_names(mount_a, a, b, count):
-    if mount_a.has_pid_namespace:
-        pytest.skip("the mount cannot tell the second attempt of a call from a first one")
-
+def test_calls_by_name_get_no_estale_while_another_mount_changes_the_names(a, b, count):
     def churn(directory, seed):
         rng, errors = random.Random(seed), collections.Counter()
         for _ in range(count):

@@ -12,6 +12,7 @@ use dfs_client::types::{FileId, Kind, Name};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::shared_retries::SharedRetries;
 use crate::attr::Stat;
 use crate::kernel::Pid;
 
@@ -95,9 +96,13 @@ impl Retry {
     }
 }
 
-/// The expected retries, by thread id. An unknown thread has none, so each of its attempts is the first.
+/// The expected retries.
 #[derive(Default)]
-pub(super) struct Retries(Mutex<HashMap<Option<Pid>, Retry>>);
+pub(super) struct Retries {
+    /// An unknown thread has none, so each of its attempts counts as the first.
+    by_thread: Mutex<HashMap<Option<Pid>, Retry>>,
+    pub shared: Mutex<SharedRetries>,
+}
 
 /// An expected retry on its way to another process. It lacks the version that was found.
 #[derive(Serialize, Deserialize)]
@@ -130,7 +135,7 @@ impl Retries {
                 seen: seen.clone(),
             }
         };
-        self.0.lock().iter().map(save).collect()
+        self.by_thread.lock().iter().map(save).collect()
     }
 
     pub(super) fn restore(&self, saved: Vec<SavedRetry>) {
@@ -147,7 +152,7 @@ impl Retries {
             }
             retry.last_lookups = saved.last_lookups;
             retry.seen = saved.seen;
-            self.0.lock().insert(saved.thread, retry);
+            self.by_thread.lock().insert(saved.thread, retry);
         }
     }
 
@@ -160,7 +165,7 @@ impl Retries {
         found: Option<FirstAttempt>,
     ) {
         if thread.is_some() {
-            (self.0.lock()).insert(thread, Retry::new(at, Some(inode), found));
+            (self.by_thread.lock()).insert(thread, Retry::new(at, Some(inode), found));
         }
     }
 
@@ -172,8 +177,11 @@ impl Retries {
         now: Duration,
         opens: bool,
     ) {
-        let mut retries = self.0.lock();
-        if thread.is_some() && retries.get(&thread).is_none_or(|it| it.at < arrived) {
+        if thread.is_none() {
+            return self.shared.lock().expect(now);
+        }
+        let mut retries = self.by_thread.lock();
+        if retries.get(&thread).is_none_or(|it| it.at < arrived) {
             retries.insert(thread, Retry::new(now, opens.then_some(0), None));
         }
     }
@@ -184,7 +192,10 @@ impl Retries {
         now: Duration,
         place: (FileId, &Name),
     ) -> Lookup {
-        let mut retries = self.0.lock();
+        if thread.is_none() && self.shared.lock().is_expected(now) {
+            return Lookup::Fresh { opens: true };
+        }
+        let mut retries = self.by_thread.lock();
         let Some(retry) = retries.get_mut(&thread) else {
             return Lookup::Plain;
         };
@@ -210,7 +221,11 @@ impl Retries {
         seen: Option<Stat>,
         newest: Option<Newest>,
     ) {
-        if let Some(retry) = self.0.lock().get_mut(&thread) {
+        if thread.is_none() {
+            if let Some(stat) = seen {
+                self.shared.lock().record(now, stat, newest);
+            }
+        } else if let Some(retry) = self.by_thread.lock().get_mut(&thread) {
             let may_go_on = |it: &Stat| matches!(it.kind, Kind::Dir | Kind::Symlink);
             retry.last_lookups += u32::from(!seen.as_ref().is_some_and(may_go_on));
             retry.seen = seen.map(|stat| (stat, now));
@@ -220,12 +235,15 @@ impl Retries {
 
     /// Returns the attributes of a file, if the lookup of the thread's second attempt has just found it.
     pub(super) fn seen(&self, thread: Option<Pid>, now: Duration, id: FileId) -> Option<Stat> {
-        self.0.lock().get(&thread)?.seen(now, id).cloned()
+        if thread.is_none() {
+            return self.shared.lock().stat(now, id);
+        }
+        self.by_thread.lock().get(&thread)?.seen(now, id).cloned()
     }
 
     /// Records that the thread's call has reached its last request.
     pub(super) fn end(&self, thread: Option<Pid>) {
-        self.0.lock().remove(&thread);
+        self.by_thread.lock().remove(&thread);
     }
 
     pub(super) fn take(
@@ -235,7 +253,7 @@ impl Retries {
         inode: u64,
         id: FileId,
     ) -> Attempt {
-        let Some(retry) = self.0.lock().remove(&thread) else {
+        let Some(retry) = self.by_thread.lock().remove(&thread) else {
             return Attempt::First;
         };
         if retry.seen(now, id).is_some()
@@ -252,7 +270,8 @@ impl Retries {
     }
 
     pub(super) fn drop_expired(&self, now: Duration) {
-        self.0.lock().retain(|_, retry| {
+        self.shared.lock().drop_expired(now);
+        self.by_thread.lock().retain(|_, retry| {
             if let Some(found) = &mut retry.found {
                 found.newest.take_if(|_| now >= retry.at + FOUND_FOR);
             }

@@ -35,6 +35,9 @@ impl Namespace {
             // Only a GETATTR can show another inode number than the node id.
             found.known.ttl = Duration::ZERO;
         }
+        if !found.entry_ttl.is_zero() {
+            self.files.note_cached_name(found.known.stat.id);
+        }
         self.inodes.found_entry(dir, name, &found)
     }
 
@@ -107,12 +110,16 @@ impl Namespace {
             return open;
         }
         let id = self.inodes.file_id(inode);
-        let mut known = match self.files.just_looked_up(id) {
-            Some(stat) => Known {
-                stat,
-                ttl: Duration::ZERO,
+        let ttl = Duration::ZERO;
+        let looked_up = (self.files.just_looked_up(id)).map(|stat| Known { stat, ttl });
+        // That lookup may have been another unknown thread's, and this call one on a descriptor.
+        let is_own = Caller::with_current(|caller| caller.pid.is_some()).unwrap_or(false);
+        let mut known = match looked_up {
+            Some(known) if is_own => known,
+            _ => match self.inodes.stat(id).await {
+                Ok(known) => known,
+                Err(error) => looked_up.ok_or_else(|| errno::report(call, &error))?,
             },
-            None => (self.inodes.stat(id).await).map_err(|error| errno::report(call, &error))?,
         };
         // The file may have been opened and written meanwhile.
         self.files.amend(inode, &mut known).await;

@@ -61,9 +61,14 @@ impl Files {
             Attempt::LookedUp(newest) if !self.inodes.is_name_cached(id, self.clock()) => *newest,
             Attempt::First | Attempt::Late | Attempt::LookedUp(_) => {
                 let may_retry = !matches!(attempt, Attempt::Late);
-                let file = self
-                    .join_by_name(caller, inode, &reserved, flags, may_retry)
-                    .await?;
+                let arrived = self.clock();
+                let joined = self.join_by_name(caller, inode, &reserved, flags, may_retry);
+                let file = match joined.await {
+                    Err(Errno::ESTALE) if caller.pid.is_none() => {
+                        Box::pin(self.join_looked_up(caller, id, &reserved, flags, arrived)).await?
+                    }
+                    joined => joined?,
+                };
                 return self.describe(caller, file, reserved, flags).await;
             }
             Attempt::Found(Some(newest)) => *newest,
@@ -433,6 +438,7 @@ impl Files {
             let view = file.view.lock();
             entry.attr = self.inodes.ids.file_attr(&view.stat);
             entry.entry_ttl = self.ttl(&view);
+            self.note_cached_name(view.stat.id);
             if entry.attr.ino.0 == inode {
                 entry.attr_ttl = entry.entry_ttl;
             }

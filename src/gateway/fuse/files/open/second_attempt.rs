@@ -61,6 +61,11 @@ impl Files {
         Some(stat)
     }
 
+    /// Records that the kernel is told to cache a name of this file.
+    pub fn note_cached_name(&self, id: FileId) {
+        self.retries.shared.lock().forget(id);
+    }
+
     async fn plain_lookup(&self, dir: FileId, name: &Name) -> Result<LookedUp> {
         let found = self.inodes.lookup(dir, name).await;
         let found = found.map_err(|error| errno::report("lookup", &error))?;

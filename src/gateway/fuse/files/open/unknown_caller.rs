@@ -2,20 +2,50 @@
 //!
 //! An open that the kernel has prepared with outdated attributes usually gets ESTALE, and its second
 //! attempt is recognized by the thread's id. Without one, the two attempts must be treated alike.
+//! See `shared_retries`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_client::types::FileId;
-use fuser::Errno;
+use fuser::{Errno, OpenFlags};
 use tokio::time::sleep;
 
+use super::{access_mask, is_write_only};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
 use crate::files::file::OpenFile;
-use crate::files::table::Files;
+use crate::files::table::{Files, Use};
 use crate::inodes::MAX_AGE;
+use crate::kernel::Caller;
 
 impl Files {
+    /// Opens the version that a lookup has just found, for an open that `arrived` then and has failed with
+    /// ESTALE. It may be the second attempt.
+    pub(super) async fn join_looked_up(
+        &self,
+        caller: &Caller,
+        id: FileId,
+        reserved: &Use,
+        flags: OpenFlags,
+        arrived: Duration,
+    ) -> Result<Arc<OpenFile>> {
+        let newest = self.retries.shared.lock().take_version(self.clock(), id);
+        let newest = newest.ok_or(Errno::ESTALE)?;
+        self.check_access(&newest, flags).await?;
+        let stat = newest.stat.clone();
+        let (file, _) = self.join(reserved, newest).await?;
+        if !(self.inodes.ids).surely_allows(caller, &stat, access_mask(flags)) {
+            self.ensure_kernel_has_checked(&file, &stat, arrived)
+                .await?;
+        }
+        // The caller's own lookup may have shown a smaller size.
+        if stat.size > 0 && !is_write_only(flags) {
+            self.raise_kernels_size(&file).await?;
+        }
+        Ok(file)
+    }
+
     /// Fails with ESTALE if the kernel may have checked an open that `arrived` then against other
     /// permissions than those in `newest`. It waits first, so that the second attempt passes unless they
     /// change again.
@@ -37,7 +67,9 @@ impl Files {
     /// Waits until the kernel has forgotten the former name of the file that has taken that of `replaced`.
     /// The second attempt could otherwise have come by that name, and would get ESTALE too.
     pub(super) async fn await_former_name(&self, id: FileId, replaced: FileId) {
-        if id != replaced && self.inodes.is_name_cached(id, self.clock()) {
+        let now = self.clock();
+        let can_fall_back = self.retries.shared.lock().stat(now, replaced).is_some();
+        if id != replaced && !can_fall_back && self.inodes.is_name_cached(id, now) {
             sleep(MAX_AGE).await;
         }
     }
