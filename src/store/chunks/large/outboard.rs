@@ -13,9 +13,14 @@ use blake3::hazmat::{self, ChainingValue, HasherExt, Mode};
 use bytes::Bytes;
 use dfs_core::types::{ChunkHash, ChunkRange};
 use std::ops::Range;
+use std::sync::OnceLock;
 
 /// Bytes of one chaining value.
 pub const VALUE_BYTES: usize = 32;
+
+/// Groups below each cached inner node: the square root of a default chunk's 256. A proof then merges
+/// about 30 values instead of all.
+const GROUPS_PER_BRANCH: usize = 16;
 
 /// Chaining values of all groups of a chunk, checked against its hash.
 ///
@@ -28,6 +33,8 @@ pub struct Outboard {
     len: u64,
     group_bytes: u64,
     values: Vec<ChainingValue>,
+    /// The value of each run of `GROUPS_PER_BRANCH` groups, computed for the first proof that needs one.
+    branches: OnceLock<Vec<ChainingValue>>,
 }
 
 /// Returns the bytes of a chunk's chaining values: one per group, or none if it has only one group.
@@ -54,6 +61,7 @@ impl Outboard {
             len,
             group_bytes,
             values,
+            branches: OnceLock::new(),
         })
     }
 
@@ -88,8 +96,18 @@ impl Outboard {
                 }
             }
             let groups = bytes.start / self.group_bytes..bytes.end.div_ceil(self.group_bytes);
-            subtree(&self.values[groups.start as usize..groups.end as usize])
+            self.value_of(groups.start as usize..groups.end as usize)
         })
+    }
+
+    /// Returns the value of the subtree that has exactly these groups.
+    fn value_of(&self, groups: Range<usize>) -> ChainingValue {
+        if groups.len() < GROUPS_PER_BRANCH {
+            return subtree(&self.values[groups]);
+        }
+        let all = || self.values.chunks(GROUPS_PER_BRANCH).map(subtree).collect();
+        let branches = groups.start / GROUPS_PER_BRANCH..groups.end.div_ceil(GROUPS_PER_BRANCH);
+        subtree(&self.branches.get_or_init(all)[branches])
     }
 
     /// Expands `range` to group boundaries, clamped to the chunk's end.
@@ -200,6 +218,7 @@ impl OutboardBuilder {
             len: self.len,
             group_bytes: self.group_bytes,
             values: self.values,
+            branches: OnceLock::new(),
         };
         (hash, outboard)
     }
@@ -238,6 +257,26 @@ fn left_count(count: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_proof_from_cached_branches_equals_one_from_the_bytes() {
+        let group = dfs_core::limits::RANGE_ALIGN_BYTES as usize;
+        for groups in [16, 17, 32, 33, 48, 50] {
+            let chunk = Vec::from_iter((0..groups * group - 1).map(|at| (at % 251) as u8));
+            let mut builder = OutboardBuilder::new(group as u64);
+            builder.update(&chunk);
+            let (hash, outboard) = builder.finish();
+            for offset in (0..groups - 1).map(|index| (index * group) as u32) {
+                let range = ChunkRange {
+                    offset,
+                    len: group as u32,
+                    ..ChunkRange::entire(hash, chunk.len() as u32)
+                };
+                let expected = dfs_core::outboard::from_chunk(&range, &chunk);
+                assert_eq!(outboard.for_range(&range, &[], &[]), expected);
+            }
+        }
+    }
     use proptest::prelude::*;
 
     fn sample(len: usize) -> Vec<u8> {
