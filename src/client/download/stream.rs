@@ -10,7 +10,7 @@ use crate::download::piece::{Piece, PieceSource};
 use crate::download::read_ahead::{READ_AHEAD_BYTES_DEFAULT, ReadAhead};
 use crate::download::reader::Reader;
 use crate::transfer::memory::MemoryPermit;
-use crate::version::PlacedExtent;
+use crate::version::{OpenVersion, PlacedExtent};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{GROUP_BYTES, KIB, MIB, PACK_CHUNK_BYTES_MAX};
@@ -23,8 +23,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Pieces of one stream in flight, however small, because each uses a QUIC stream.
-const PIECES_MAX: usize = 64;
+/// Pieces of one stream in flight, however small, because each may use a QUIC stream. This many
+/// groups fill the half window that a read-ahead requests at once.
+const PIECES_MAX: usize = 128;
 /// The piece that a stream may hold outside the memory pool.
 const UNRESERVED_BYTES: u64 = 256 * KIB;
 /// The largest piece of a hole. Its list of references to static zeros takes 32 KiB.
@@ -113,7 +114,9 @@ impl Reader {
         let window = ReadAhead::fixed(ahead.end - ahead.start);
         let mut read = OrderedRead::new(self.clone(), bytes, window, Purpose::ReadAhead);
         // Errors are ignored: the read that needs these bytes fetches them again.
-        let task = async move { while let Ok(Some(_)) = read.next().await {} };
+        let fill = async move { while let Ok(Some(_)) = read.next().await {} };
+        let next = ahead.end..ahead.end.saturating_add(ahead.end - ahead.start);
+        let task = future::join(fill, load_extents(self.version.clone(), next)).map(drop);
         let env = self.version.client.env();
         env.spawn.spawn("read-ahead", task.boxed());
         Purpose::Read
@@ -289,6 +292,15 @@ impl FileCheck {
     async fn finish(self) -> Result<()> {
         let found = self.hasher.await?.finalize();
         check_file_hash(ChunkHash(*found.as_bytes()), self.expected)
+    }
+}
+
+/// Fetches the extents of these bytes, so that their read need not wait for one page after another.
+async fn load_extents(version: Arc<OpenVersion>, mut bytes: Range<u64>) {
+    while bytes.start < bytes.end.min(version.file.size)
+        && let Ok(extent) = version.extent_at(bytes.start).await
+    {
+        bytes.start = extent.bytes.end;
     }
 }
 
