@@ -294,6 +294,10 @@ impl Review {
         key: &[u8],
         row: &Deleted,
     ) -> Result<Option<Frame>> {
+        if let (true, Entry::Dir { inode, .. }) = (row.is_marker(), &row.entry) {
+            // A hidden directory keeps its trash.
+            return frame.enter(batch, *inode).map(Some);
+        }
         let is_in_trash = !row.is_marker() && row.due > batch.header().time;
         let Some(user) = row.user.filter(|_| is_in_trash) else {
             return Ok(None);

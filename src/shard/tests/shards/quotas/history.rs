@@ -121,6 +121,20 @@ fn a_version_that_has_become_versioned_history_is_not_evicted() {
 }
 
 #[test]
+fn the_trash_of_a_hidden_directory_counts() {
+    let mut set = ShardSet::with_quota(TOP, &["/q/d"]);
+    set.churn("/q/d/a", 60);
+    set.churn("/q/d/b", 60);
+    set.op(set_versioning("/q", Versioning::Enabled));
+    set.churn("/q/d/versioned", 0);
+    set.op(remove("/q/d", Removal::EmptyDir));
+    set.review();
+    let rows = set.quota_survey(FIRST).rows;
+    let counted = Vec::from_iter(rows.values().map(|row| row.history_bytes));
+    assert_eq!(counted, [60]);
+}
+
+#[test]
 fn a_removed_quota_leaves_no_rows() {
     let mut set = ShardSet::with_quota(TOP, &["/q"]);
     set.churn("/q/a", 50);
