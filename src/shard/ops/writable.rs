@@ -136,7 +136,8 @@ pub(crate) fn unless_replaceable(
     let Some(found) = resolve::find(batch, location.parent, &location.name)? else {
         return writable;
     };
-    let (action, details) = (Action::Create, access::as_if_open());
+    let action = Action::Create;
+    let details = access::as_if_open();
     let replaceable = access::unlink(batch, caller, location, &found.entry)
         .and_then(|()| access::require(batch, caller, action, location, Subject::Name, details));
     match replaceable {

@@ -18,7 +18,7 @@
 //! - `commit`: makes the changes a version; `save/`: refuses or saves them if that is impossible
 //! - `allowances`: the room that quotas have left
 //! - `table`: [`Files`], which finds the open files; `file`: the state of one
-//! - `owners`, `ranges`: who holds which locks; `retries`, `shared_retries`: calls that the kernel will repeat
+//! - `owners`, `ranges`: who holds which locks; `retries/`: calls that the kernel will repeat
 //! - `process`: asks `/proc` about a process's descriptors
 
 mod allowances;
@@ -40,7 +40,6 @@ mod reclaim;
 mod removed;
 mod retries;
 mod save;
-mod shared_retries;
 mod table;
 mod timer;
 mod versioning;

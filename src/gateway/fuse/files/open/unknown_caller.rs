@@ -2,7 +2,7 @@
 //!
 //! An open that the kernel has prepared with outdated attributes usually gets ESTALE, and its second
 //! attempt is recognized by the thread's id. Without one, the two attempts must be treated alike.
-//! See `shared_retries`.
+//! See `retries::shared`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,12 +7,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use dfs_client::FileHandle;
 use dfs_client::types::{FileId, Kind, Name};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::shared_retries::SharedRetries;
+use super::newest::Newest;
+use super::shared::SharedRetries;
 use crate::attr::Stat;
 use crate::kernel::Pid;
 
@@ -26,15 +26,8 @@ const RETRY_WITHIN: Duration = Duration::from_secs(30);
 /// to another call.
 const LAST_LOOKUPS_MAX: u32 = 2;
 
-/// A version that was the newest when it was asked for.
-pub(super) struct Newest {
-    pub handle: FileHandle,
-    pub stat: Stat,
-    pub asked: Duration,
-}
-
 /// What the first attempt of an open has found.
-pub(super) struct FirstAttempt {
+pub struct FirstAttempt {
     /// The directory and the name.
     pub place: (FileId, Name),
     pub stat: Stat,
@@ -43,7 +36,7 @@ pub(super) struct FirstAttempt {
 }
 
 /// Which attempt an open is.
-pub(super) enum Attempt {
+pub enum Attempt {
     First,
     /// The second, of the file that the first has found. See [`FirstAttempt::newest`].
     Found(Option<Box<Newest>>),
@@ -69,7 +62,7 @@ struct Retry {
 }
 
 /// What a lookup must do for the thread's second attempt.
-pub(super) enum Lookup {
+pub enum Lookup {
     /// There is none.
     Plain,
     /// Return what the first attempt has found.
@@ -98,7 +91,7 @@ impl Retry {
 
 /// The expected retries.
 #[derive(Default)]
-pub(super) struct Retries {
+pub struct Retries {
     /// An unknown thread has none, so each of its attempts counts as the first.
     by_thread: Mutex<HashMap<Option<Pid>, Retry>>,
     pub shared: Mutex<SharedRetries>,
@@ -106,7 +99,7 @@ pub(super) struct Retries {
 
 /// An expected retry on its way to another process. It lacks the version that was found.
 #[derive(Serialize, Deserialize)]
-pub(super) struct SavedRetry {
+pub struct SavedRetry {
     thread: Option<Pid>,
     at: Duration,
     opened: Option<u64>,
@@ -116,7 +109,7 @@ pub(super) struct SavedRetry {
 }
 
 impl Retries {
-    pub(super) fn save(&self) -> Vec<SavedRetry> {
+    pub fn save(&self) -> Vec<SavedRetry> {
         let save = |(thread, retry): (&Option<Pid>, &Retry)| {
             let Retry {
                 at,
@@ -138,7 +131,7 @@ impl Retries {
         self.by_thread.lock().iter().map(save).collect()
     }
 
-    pub(super) fn restore(&self, saved: Vec<SavedRetry>) {
+    pub fn restore(&self, saved: Vec<SavedRetry>) {
         for saved in saved {
             let found = saved.found.map(|(place, stat)| FirstAttempt {
                 place,
@@ -157,7 +150,7 @@ impl Retries {
     }
 
     /// Records that the thread's open of `inode` gets ESTALE.
-    pub(super) fn expect_open(
+    pub fn expect_open(
         &self,
         thread: Option<Pid>,
         at: Duration,
@@ -170,13 +163,7 @@ impl Retries {
     }
 
     /// Records that a request which has `arrived` then gets ESTALE, unless its handler has done so.
-    pub(super) fn expect(
-        &self,
-        thread: Option<Pid>,
-        arrived: Duration,
-        now: Duration,
-        opens: bool,
-    ) {
+    pub fn expect(&self, thread: Option<Pid>, arrived: Duration, now: Duration, opens: bool) {
         if thread.is_none() {
             return self.shared.lock().expect(now);
         }
@@ -186,7 +173,7 @@ impl Retries {
         }
     }
 
-    pub(super) fn begin_lookup(
+    pub fn begin_lookup(
         &self,
         thread: Option<Pid>,
         now: Duration,
@@ -214,7 +201,7 @@ impl Retries {
     }
 
     /// Records what a [`Lookup::Fresh`] has found; `None`: nothing.
-    pub(super) fn end_lookup(
+    pub fn end_lookup(
         &self,
         thread: Option<Pid>,
         now: Duration,
@@ -234,7 +221,7 @@ impl Retries {
     }
 
     /// Returns the attributes of a file, if the lookup of the thread's second attempt has just found it.
-    pub(super) fn seen(&self, thread: Option<Pid>, now: Duration, id: FileId) -> Option<Stat> {
+    pub fn seen(&self, thread: Option<Pid>, now: Duration, id: FileId) -> Option<Stat> {
         if thread.is_none() {
             return self.shared.lock().stat(now, id);
         }
@@ -242,17 +229,11 @@ impl Retries {
     }
 
     /// Records that the thread's call has reached its last request.
-    pub(super) fn end(&self, thread: Option<Pid>) {
+    pub fn end(&self, thread: Option<Pid>) {
         self.by_thread.lock().remove(&thread);
     }
 
-    pub(super) fn take(
-        &self,
-        thread: Option<Pid>,
-        now: Duration,
-        inode: u64,
-        id: FileId,
-    ) -> Attempt {
+    pub fn take(&self, thread: Option<Pid>, now: Duration, inode: u64, id: FileId) -> Attempt {
         let Some(retry) = self.by_thread.lock().remove(&thread) else {
             return Attempt::First;
         };
@@ -269,7 +250,7 @@ impl Retries {
         }
     }
 
-    pub(super) fn drop_expired(&self, now: Duration) {
+    pub fn drop_expired(&self, now: Duration) {
         self.shared.lock().drop_expired(now);
         self.by_thread.lock().retain(|_, retry| {
             if let Some(found) = &mut retry.found {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dfs_client::types::FileId;
 
-use super::retries::Newest;
+use super::newest::Newest;
 use crate::attr::Stat;
 
 /// How long after an ESTALE any lookup may belong to the second attempt.
@@ -22,7 +22,7 @@ const OPENS_MAX: usize = 32;
 
 /// What the lookups of unknown threads have found since the last ESTALE.
 #[derive(Default)]
-pub(super) struct SharedRetries {
+pub struct SharedRetries {
     expected_until: Duration,
     found: HashMap<FileId, Found>,
 }
@@ -36,17 +36,17 @@ struct Found {
 }
 
 impl SharedRetries {
-    pub(super) fn expect(&mut self, now: Duration) {
+    pub fn expect(&mut self, now: Duration) {
         self.drop_expired(now);
         self.expected_until = now + EXPECTED_FOR;
     }
 
-    pub(super) fn is_expected(&self, now: Duration) -> bool {
+    pub fn is_expected(&self, now: Duration) -> bool {
         now < self.expected_until
     }
 
     /// Records what a lookup has found, with the version if it has opened the file.
-    pub(super) fn record(&mut self, now: Duration, stat: Stat, newest: Option<Newest>) {
+    pub fn record(&mut self, now: Duration, stat: Stat, newest: Option<Newest>) {
         let asked = newest.as_ref().map_or(now, |it| it.asked);
         if self.found.len() >= FILES_MAX && !self.found.contains_key(&stat.id) {
             return;
@@ -70,15 +70,15 @@ impl SharedRetries {
     }
 
     /// Forgets a file whose name the kernel is about to cache. A call can then reach it without a lookup.
-    pub(super) fn forget(&mut self, id: FileId) {
+    pub fn forget(&mut self, id: FileId) {
         self.found.remove(&id);
     }
 
-    pub(super) fn stat(&mut self, now: Duration, id: FileId) -> Option<Stat> {
+    pub fn stat(&mut self, now: Duration, id: FileId) -> Option<Stat> {
         Some(self.valid(now, id)?.stat.clone())
     }
 
-    pub(super) fn take_version(&mut self, now: Duration, id: FileId) -> Option<Newest> {
+    pub fn take_version(&mut self, now: Duration, id: FileId) -> Option<Newest> {
         self.valid(now, id)?.versions.pop()
     }
 
@@ -87,7 +87,7 @@ impl SharedRetries {
         (self.found.get_mut(&id)).filter(|it| is_expected && now < it.asked + FOUND_FOR)
     }
 
-    pub(super) fn drop_expired(&mut self, now: Duration) {
+    pub fn drop_expired(&mut self, now: Duration) {
         let is_expected = self.is_expected(now);
         (self.found).retain(|_, it| is_expected && now < it.asked + FOUND_FOR);
     }
