@@ -241,7 +241,11 @@ class VersionedTree(Tree):
         self._add_marker(user, source)
         if target[-1] in new.entries:
             self._add_marker(user, target)
-        self.create(user, target, file.data, file.mode, file.owner if user == ADMIN else user)
+        owner, mode = file.owner if user == ADMIN else user, file.mode
+        if owner.group != file.owner.group:
+            # The new group and all others get only the rights that both had.
+            mode = mode & ~0o077 | (mode >> 3 & mode & 0o7) * 0o011
+        self.create(user, target, file.data, mode, owner)
 
     def rename(self, user, source, target):
         self._move(user, source, target, self._parent_to_create)
