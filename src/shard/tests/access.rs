@@ -148,7 +148,12 @@ fn cached_path_serves_neither_another_user_nor_an_older_mode() {
 
 #[test]
 fn names_need_a_writable_directory_and_content_a_writable_file() {
-    let mut shard = of_ann(&[("/d/", 0o755), ("/d/rw", 0o666), ("/ro", 0o644)]);
+    let mut shard = of_ann(&[
+        ("/d/", 0o755),
+        ("/d/rw", 0o666),
+        ("/d/ro", 0o644),
+        ("/ro", 0o644),
+    ]);
     for op in [
         mkdir("/d/new"),
         mkdir_all("/d/new/sub"),
@@ -167,12 +172,15 @@ fn names_need_a_writable_directory_and_content_a_writable_file() {
     for op in [
         put("/ro", "", Supersede),
         append("/ro", data(chunks(0..1))),
-        reserve("/ro", 1, Any),
+        reserve("/ro", 1, Supersede),
+        reserve("/d/ro", 1, Any),
     ] {
         shard.rejected_with(op, Reason::NoWritePermission);
     }
     shard.rejected_with(mkdir("/d"), Reason::DirExists);
     shard.overwrite("/d/rw", "bob");
+    // A move by a copy removes the file and creates another, after its upload.
+    shard.op(reserve("/ro", 1, Any));
     shard.op(remove("/ro", Removal::File));
 }
 
