@@ -1,16 +1,21 @@
 //! `dfs mount --daemon`. A process with threads cannot fork, so the command runs itself again, and
 //! exits when that child is ready or has failed. Until then the child shares its terminal.
 
-#![allow(unsafe_code, reason = "replaces standard error")]
+#![allow(
+    unsafe_code,
+    reason = "replaces standard error, and changes inherited descriptors"
+)]
 
 use crate::output::error::{Failure, Outcome};
 use crate::support::context::env_var;
 use dfs_core::config::state_dir;
 use dfs_core::error::{Error, Result};
+use rustix::fs::fstatfs;
+use rustix::io::{FdFlags, fcntl_setfd};
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -20,6 +25,9 @@ const CHILD_VARIABLE: &str = "DFS_MOUNT_DAEMON";
 
 /// The log in the state directory, unless `--log-file` is given.
 const LOG_NAME: &str = "mount.log";
+
+/// The type of a FUSE file system in statfs(2).
+const FUSE_SUPER_MAGIC: u32 = 0x6573_5546;
 
 pub fn is_child() -> bool {
     env_var(CHILD_VARIABLE).is_some()
@@ -42,6 +50,7 @@ pub fn start(args: &[OsString], quiet: bool) -> Outcome {
     if env_var("HOME").is_none() && rustix::process::getuid().is_root() {
         command.env("HOME", "/root");
     }
+    withhold_mounted_files();
     let command = command.stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
     let mut output = BufReader::new(child.stdout.take().expect("standard output is a pipe"));
@@ -58,6 +67,21 @@ pub fn start(args: &[OsString], quiet: bool) -> Outcome {
         Ok(())
     } else {
         io::stdout().write_all(&line).map_err(Failure::output)
+    }
+}
+
+/// Keeps the child from inheriting descriptors on FUSE mounts. After a takeover from a shell that has a
+/// file of the mount open, the daemon would keep its own mount busy for ever.
+fn withhold_mounted_files() {
+    let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten();
+    let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    for number in numbers.filter(|number| *number > libc::STDERR_FILENO) {
+        // SAFETY: it is listed as open, and this process has no other thread that could close it.
+        let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
+        if fstatfs(descriptor).is_ok_and(|it| it.f_type as u32 == FUSE_SUPER_MAGIC) {
+            // A failure leaves the descriptor inherited, which harms no data.
+            let _ = fcntl_setfd(descriptor, FdFlags::CLOEXEC);
+        }
     }
 }
 

@@ -446,6 +446,22 @@ def test_a_daemon_tells_systemd_its_pid(new_mount):
     assert name == "MAINPID"
 
 
+def test_a_daemon_inherits_no_file_of_its_mount(new_mount):
+    mount = new_mount()
+    run(
+        "sh",
+        "-c",
+        'exec "$@" 7>"$0"',
+        mount.path / "f",
+        *mount.command,
+        "--takeover",
+        "--daemon",
+        env=mount.env,
+    )
+    assert mount.wait() == 0
+    run("fusermount3", "-u", mount.path)
+
+
 @pytest.mark.root
 def test_process_1_is_taken_over_only_from_another_pid_namespace(new_mount):
     mount = new_mount(start=False)
