@@ -16,7 +16,7 @@ use bytes::Bytes;
 use dfs_client::{
     Client, GetOptions, NoProgress, ObjectAttrs, ObjectTarget, Op, OpIds, Removal, ScanOptions,
 };
-use dfs_core::error::Result;
+use dfs_core::error::{Code, Result};
 use dfs_core::types::{
     Compression, DfsPath, ETag, FileInfo, FileVersion, Precondition, ReadLevel, Replacement,
     RetentionMode, S3Checksum, Timestamp, VersionId, Versioning,
@@ -337,6 +337,8 @@ impl Versions {
         match client.fs().change(op.clone(), IDS).await {
             Ok(_) => self.violation(&format!("no lock has stopped {op:?}")),
             Err(error) if error.is_retained() => self.recorder.checked("attacks on locks"),
+            // Another step has removed `/vault/d`, which is hidden until the next write.
+            Err(error) if error.code == Code::NotFound && matches!(op, Op::Rename { .. }) => {}
             Err(error) => return Err(error),
         }
         Ok(())
