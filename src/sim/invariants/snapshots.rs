@@ -4,6 +4,7 @@
 
 use crate::run::Run;
 use crate::workload::cross_shard_rename::path;
+use crate::workload::delegations::BRIEF_SNAPSHOT;
 use crate::workload::recorder::Recorder;
 use crate::workload::snapshots::model::{Existence, OUTSIDE, SharedModel, VOLUME};
 use crate::workload::snapshots::reader::verify;
@@ -47,6 +48,12 @@ async fn purge_verify_and_remove(
         recorder.violation(format!("fsck with snapshots: {problem}"));
     }
     let listings = client.snapshots().list_tree(&DfsPath::root()).await?;
+    for (dir, listing) in &listings {
+        let names = listing.snapshots.iter().map(|it| &it.name);
+        for name in names.filter(|it| it.as_str() == BRIEF_SNAPSHOT) {
+            client.snapshots().remove(dir, name, false, ids).await?;
+        }
+    }
     let snapshots = model.lock().snapshots.clone();
     for snapshot in snapshots {
         let listing = listings.get(&snapshot.dir);

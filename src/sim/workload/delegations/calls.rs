@@ -59,10 +59,13 @@ pub async fn read(client: &Client, file: &DfsPath, level: ReadLevel) -> Result<(
     Ok((handle.info().unwrap().clone(), content))
 }
 
+/// The name of the snapshot that [`reshard`] takes. A fault can leave it behind.
+pub const BRIEF_SNAPSHOT: &str = "brief";
+
 /// Makes a directory a shard for a moment, by a split or by a snapshot. Ignores failures.
 pub async fn reshard(admin: &Client, dir: &DfsPath, by_snapshot: bool) {
     if by_snapshot {
-        let name = Name::parse("brief").unwrap();
+        let name = Name::parse(BRIEF_SNAPSHOT).unwrap();
         let ids = &OpIds::Automatic;
         let _ = admin
             .snapshots()

@@ -8,6 +8,8 @@ pub(crate) mod calls;
 mod queues;
 mod reads;
 
+pub use calls::BRIEF_SNAPSHOT;
+
 use crate::harness::connector::Connector;
 use crate::nemesis::fault::clocks_agree;
 use crate::nemesis::schedule::Schedule;
