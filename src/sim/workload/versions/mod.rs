@@ -334,11 +334,12 @@ impl Versions {
                 posix: None,
             })),
         };
+        let needs_dir = matches!(op, Op::Rename { .. }) && from != VAULT;
         match client.fs().change(op.clone(), IDS).await {
             Ok(_) => self.violation(&format!("no lock has stopped {op:?}")),
             Err(error) if error.is_retained() => self.recorder.checked("attacks on locks"),
             // Another step has removed `/vault/d`, which is hidden until the next write.
-            Err(error) if error.code == Code::NotFound && matches!(op, Op::Rename { .. }) => {}
+            Err(error) if error.code == Code::NotFound && needs_dir => {}
             Err(error) => return Err(error),
         }
         Ok(())
