@@ -48,6 +48,7 @@ impl Files {
 
     /// Returns the attributes of a file, if the request that is being served has reached it by a lookup
     /// in the same system call. As on a local disk, it then acts on that file whatever has happened since.
+    /// For an unknown thread, the lookup may have been another's: see `retries::shared`.
     pub fn just_looked_up(&self, id: FileId) -> Option<Stat> {
         let now = self.clock();
         let stat = Caller::with_current(|caller| self.retries.seen(caller.pid, now, id))??;
