@@ -244,7 +244,9 @@ def reads(cluster):
     return sum(int(count) for text in texts for count in re.findall(pattern, text, re.MULTILINE))
 
 
-def test_the_files_of_a_directory_need_no_request_each(cluster, remote, a, b):
+def test_the_files_of_a_directory_need_no_request_each(cluster, remote, new_mount):
+    # In a container, an ESTALE of an earlier test would suspend a shared mount's caches for a second.
+    a, b = new_mount().path, new_mount().path
     names = [str(number) for number in range(300)]
     lines = "".join(f'{{"op":"put","path":"{remote}/{name}","data":""}}\n' for name in names)
     cluster.dfs("batch", "-", input=lines.encode())
