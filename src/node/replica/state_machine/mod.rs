@@ -5,6 +5,7 @@
 //! - `context`: what the state machines of a node share.
 //! - `apply`: applies one batch of entries; `watchers`: wakes the watches that it concerns.
 //! - `snapshot`, `spool`: Raft snapshots and their files.
+//! - `stuck`: waits for repair when an entry needs a corrupt record.
 //! - `suspects`: the groups in whose records a read found corruption.
 
 pub(crate) mod apply;
@@ -12,6 +13,7 @@ mod context;
 mod convert;
 pub(super) mod snapshot;
 pub(crate) mod spool;
+mod stuck;
 pub(crate) mod suspects;
 mod watchers;
 
@@ -25,8 +27,8 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, Inode, LogIndex, ReplicaId, ShardIndex, ShardTime};
 use dfs_env::wait_until;
 use dfs_raft::{
-    AppliedMark, BuiltRaftSnapshot, Committed, RaftGroup, ReceivedRaftSnapshot, Responder,
-    StagedRaftSnapshot, StateMachine,
+    AppliedMark, BuiltRaftSnapshot, Committed, ReceivedRaftSnapshot, Responder, StagedRaftSnapshot,
+    StateMachine,
 };
 use dfs_store::meta::{MetaStore, ReadView, ReplicaApplyState, ReplicaRecord};
 use futures::future::BoxFuture;
@@ -38,12 +40,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long an apply waits for corrupt records to be repaired.
-const REPAIR_WAIT: Duration = Duration::from_secs(30);
-/// Interval at which a replica that cannot apply entries asks for repair or tries to transfer its
-/// leadership, and the timeout of that transfer.
-const STUCK_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a read waits for the replica to reach an index seen elsewhere. Followers of an idle
 /// group learn the commit index every 150 ms, and may miss one update.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(400);
@@ -268,58 +264,6 @@ impl GroupStateMachine {
         self.started.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true if applying has stopped because of on-disk corruption, which a restart would
-    /// hit again.
-    pub fn is_corrupt(&self) -> bool {
-        self.corrupt.load(Ordering::Relaxed)
-    }
-
-    /// Returns true while the next entry cannot be applied because it needs a corrupt record.
-    pub fn is_stuck(&self) -> bool {
-        self.stuck.load(Ordering::Relaxed)
-    }
-
-    /// Records that the corruption has been repaired.
-    pub fn mark_repaired(&self) {
-        self.repaired.store(true, Ordering::Relaxed);
-    }
-
-    /// Waits until a replica that stopped on corruption may accept entries again: until the disk
-    /// has space or the corruption is repaired. Also returns if the replica has been removed.
-    pub async fn wait_for_space_or_repair(&self, still_exists: impl Fn() -> bool) {
-        let suspects = &self.context.suspects;
-        let waits = || suspects.is_disk_full() && !self.repaired.load(Ordering::Relaxed);
-        if waits() {
-            tracing::warn!(
-                group = %self.group,
-                "a replica that cannot apply entries is waiting for disk space"
-            );
-        }
-        while waits() && still_exists() {
-            // Report again: nothing else hits the corruption meanwhile, and a peer that could not
-            // help before may be available now.
-            let reason = "the replica cannot apply committed entries".to_owned();
-            suspects.suspect(self.group, reason, self.now());
-            tokio::time::sleep(STUCK_RETRY_INTERVAL).await;
-        }
-    }
-
-    /// Waits until the replica is stuck, then transfers leadership away if it is the leader,
-    /// because a stuck leader serves no requests. Call it in a loop.
-    pub async fn step_down_when_stuck(&self, raft: &RaftGroup) {
-        while !self.is_stuck() {
-            self.got_stuck.notified().await;
-        }
-        // Boxed: almost no replica ever needs the memory for this future.
-        if let Err(error) = Box::pin(raft.step_down(TRANSFER_TIMEOUT)).await {
-            tracing::debug!(
-                group = %self.group, %error,
-                "cannot transfer leadership away from a stuck replica"
-            );
-        }
-        tokio::time::sleep(STUCK_RETRY_INTERVAL).await;
-    }
-
     /// Returns false while the replica is waiting for its first Raft snapshot.
     pub fn has_state(&self) -> bool {
         let records = self.replica_records();
@@ -408,25 +352,6 @@ impl GroupStateMachine {
             }
             applied => applied,
         }
-    }
-
-    /// Marks the replica as stuck and waits a bounded time for the records to be repaired or the
-    /// replica to be replaced; it keeps voting meanwhile. Returns true if the apply should be
-    /// retried. Gives up if the disk is full, because the log would keep growing, and during
-    /// startup, where the caller handles the corruption.
-    async fn wait_for_repair(&self, error: &Error) -> bool {
-        self.repaired.store(false, Ordering::Relaxed);
-        self.stuck.store(true, Ordering::Relaxed);
-        self.got_stuck.notify_one();
-        let reason = error.to_string();
-        let suspects = &self.context.suspects;
-        let repair_pending = suspects.suspect(self.group, reason, self.now());
-        if !self.started.load(Ordering::Relaxed) {
-            return false;
-        }
-        let has_ended = || repair_pending && !suspects.is_repair_pending(self.group);
-        let waited = timeout(REPAIR_WAIT, suspects.wait_unless_disk_full(has_ended));
-        waited.await.is_ok() && has_ended()
     }
 }
 
