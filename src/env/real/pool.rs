@@ -39,8 +39,6 @@ struct Shared {
     /// Called with the pool's name and the panic message when a job panics.
     on_panic: fn(&str, &str),
     state: Mutex<State>,
-    /// Signalled when a job is queued or the pool is closed.
-    work: Condvar,
     /// Signalled when the queue is no longer full.
     not_full: Condvar,
 }
@@ -49,7 +47,9 @@ struct Shared {
 struct State {
     queue: VecDeque<Job>,
     threads: usize,
-    idle: usize,
+    /// What each idle thread waits on. The last one is woken first: its caches are warm, and the
+    /// threads that a burst has left behind reach their timeout.
+    idle: Vec<Arc<Condvar>>,
     closed: bool,
 }
 
@@ -62,7 +62,6 @@ impl Pool {
                 threads_max: threads_max.max(1),
                 on_panic,
                 state: Mutex::default(),
-                work: Condvar::new(),
                 not_full: Condvar::new(),
             }),
         }
@@ -81,9 +80,12 @@ impl Pool {
             shared.not_full.wait(&mut state);
         }
         state.queue.push_back(job);
-        if state.idle >= state.queue.len() || state.threads >= shared.threads_max {
+        if let Some(idle) = state.idle.pop() {
             drop(state);
-            shared.work.notify_one();
+            idle.notify_one();
+            return;
+        }
+        if state.threads >= shared.threads_max {
             return;
         }
         state.threads += 1;
@@ -115,8 +117,11 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        self.shared.state.lock().closed = true;
-        self.shared.work.notify_all();
+        let mut state = self.shared.state.lock();
+        state.closed = true;
+        for idle in state.idle.drain(..) {
+            idle.notify_one();
+        }
     }
 }
 
@@ -127,13 +132,14 @@ impl Shared {
 
     fn work_until_closed(&self) {
         OWNING_POOL.set(self.id());
-        while let Some(job) = self.take() {
+        let wakeup = Arc::default();
+        while let Some(job) = self.take(&wakeup) {
             self.run(job);
         }
     }
 
     /// Waits for the next job. Returns `None` if the thread should exit.
-    fn take(&self) -> Option<Job> {
+    fn take(&self, wakeup: &Arc<Condvar>) -> Option<Job> {
         let mut state = self.state.lock();
         let mut has_timed_out = false;
         loop {
@@ -146,9 +152,9 @@ impl Shared {
                 state.threads -= 1;
                 return None;
             }
-            state.idle += 1;
-            has_timed_out = self.work.wait_for(&mut state, IDLE_TIMEOUT).timed_out();
-            state.idle -= 1;
+            state.idle.push(wakeup.clone());
+            has_timed_out = wakeup.wait_for(&mut state, IDLE_TIMEOUT).timed_out();
+            state.idle.retain(|other| !Arc::ptr_eq(other, wakeup));
         }
     }
 
@@ -189,6 +195,7 @@ mod tests {
     use std::sync::Barrier;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+    use tokio::time::Instant;
 
     fn pool(threads: usize) -> Pool {
         Pool::new("test", threads, abort_process)
@@ -211,6 +218,36 @@ mod tests {
         let mut names: Vec<_> = (0..3).map(|_| receive.recv().unwrap()).collect();
         names.sort();
         assert_eq!(names, ["test-1", "test-2", "test-3"]);
+    }
+
+    #[test]
+    fn consecutive_jobs_run_on_the_same_thread() {
+        let pool = pool(3);
+        let wait_for_idle_threads = || {
+            let deadline = Instant::now() + 30 * IDLE_TIMEOUT;
+            let is_idle = |state: &State| state.idle.len() == state.threads;
+            while !is_idle(&pool.shared.state.lock()) {
+                assert!(Instant::now() < deadline);
+                std::thread::yield_now();
+            }
+        };
+        let barrier = Arc::new(Barrier::new(4));
+        for _ in 0..3 {
+            let barrier = barrier.clone();
+            pool.submit(Box::new(move || _ = barrier.wait()));
+        }
+        let started = Instant::now();
+        barrier.wait();
+        let threads = [(); 3].map(|()| {
+            wait_for_idle_threads();
+            let (send, receive) = sync_channel(1);
+            pool.submit(Box::new(move || {
+                send.send(std::thread::current().id()).unwrap()
+            }));
+            receive.recv().unwrap()
+        });
+        let may_have_exited = started.elapsed() >= IDLE_TIMEOUT;
+        assert!(threads == [threads[0]; 3] || may_have_exited, "{threads:?}");
     }
 
     #[test]
