@@ -7,7 +7,7 @@ use crate::chunk::component::Chunks;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Invalid, Reason, Result};
-use dfs_core::limits::{PACK_CHUNK_BYTES_MAX, RANGES_BYTES_MAX};
+use dfs_core::limits::{GROUP_BYTES, PACK_CHUNK_BYTES_MAX, RANGES_BYTES_MAX};
 use dfs_core::types::{ChunkRange, FragmentId};
 use dfs_net::Stream;
 use dfs_proto::call::FragmentHead;
@@ -30,8 +30,10 @@ const RESERVED_EIGHTHS_SMALL: usize = 1;
 /// How long a read waits for free budget. Bytes that were read stay in memory until the peer
 /// receives them.
 const BUDGET_WAIT: Duration = Duration::from_millis(500);
-/// Ranges of one request that are read at once. Each may load all of a packed chunk.
-const CONCURRENT_RANGES_MAX: usize = 8;
+/// Disk reads of one request that run at once. Each may load all of a packed chunk.
+const CONCURRENT_READS_MAX: usize = 8;
+/// Neighbouring ranges share a disk read of up to this size, the most that bypasses the page cache.
+const SHARED_READ_BYTES_MAX: u64 = 1 << 20;
 
 impl Chunks {
     /// Checks a client's right to read a range of a chunk. Returns the response that precedes the
@@ -64,7 +66,7 @@ impl Chunks {
         if is_short && verification == Verification::Receiver {
             let read = async {
                 wait_for_budget(stream, range.len.into()).await?;
-                let (outboard, bytes) = self.read_unverified(range).await?;
+                let (outboard, bytes) = self.read_unverified(vec![range]).await?.remove(0);
                 Ok((chunk_response(range, outboard), vec![bytes]))
             };
             let read = Box::pin(read).await;
@@ -123,21 +125,26 @@ impl Chunks {
             let charge =
                 stream.charge_response_with_reserve(bytes, RESERVED_EIGHTHS, Duration::ZERO);
             charge.await?;
-            let reads = futures::stream::iter(ranges).map(|range| self.read_unverified(range));
-            let reads = reads.buffered(CONCURRENT_RANGES_MAX).boxed();
-            let (outboards, parts) = reads.try_collect::<(Vec<_>, Vec<_>)>().await?;
+            let mut order = Vec::from_iter(0..ranges.len());
+            order.sort_by_key(|at| (ranges[*at].chunk, ranges[*at].offset));
+            let runs = runs_of(order.iter().map(|at| ranges[*at]).collect());
+            let reads = futures::stream::iter(runs).map(|run| self.read_unverified(run));
+            let reads = reads.buffered(CONCURRENT_READS_MAX).boxed();
+            let mut results = Vec::from_iter(order.into_iter().zip(reads.try_concat().await?));
+            results.sort_by_key(|(at, _)| *at);
+            let (outboards, parts) = results.into_iter().map(|(_, result)| result).unzip();
             Ok((ClientResponse::Outboards(outboards), parts))
         };
         let read = read.await;
         send_all(stream, read).await
     }
 
-    /// Returns the outboard and the bytes of a range of a replica.
-    async fn read_unverified(&self, range: ChunkRange) -> Result<(Bytes, Bytes)> {
-        let replica = FragmentId::from(range.chunk);
+    /// Returns the outboard and the bytes of each of one or more neighbouring ranges of a replica.
+    async fn read_unverified(&self, run: Vec<ChunkRange>) -> Result<Vec<(Bytes, Bytes)>> {
+        let replica = FragmentId::from(run[0].chunk);
         let store = self.storage.chunk_store();
         store.ensure_readable(replica).await?;
-        let read = store.read_with_outboard(range).await;
+        let read = store.read_with_outboards(replica, &run).await;
         read.inspect_err(|error| self.queue_unreadable(replica, error))
     }
 
@@ -291,6 +298,27 @@ impl Chunks {
     }
 }
 
+/// Divides ranges into the runs that are each read from the disk at once, keeping their order. After
+/// small overwrites, a file has many ranges of one chunk with gaps of a few KiB.
+fn runs_of(ranges: Vec<ChunkRange>) -> Vec<Vec<ChunkRange>> {
+    let mut runs: Vec<Vec<ChunkRange>> = Vec::new();
+    for range in ranges {
+        let continues = |run: &&mut Vec<ChunkRange>| {
+            let last = run[run.len() - 1];
+            let gap = u64::from(range.offset).checked_sub(last.end());
+            let start = u64::from(run[0].widened_to_groups().offset);
+            range.chunk == last.chunk
+                && gap.is_some_and(|gap| gap <= GROUP_BYTES)
+                && range.widened_to_groups().end() - start <= SHARED_READ_BYTES_MAX
+        };
+        match runs.last_mut().filter(continues) {
+            Some(run) => run.push(range),
+            None => runs.push(vec![range]),
+        }
+    }
+    runs
+}
+
 fn chunk_response(range: ChunkRange, outboard: Bytes) -> ClientResponse {
     let len = range.len;
     ClientResponse::Chunk { len, outboard }
@@ -430,6 +458,29 @@ mod tests {
     use dfs_env::sim;
     use dfs_store::chunks::ChunkStore;
     use std::path::Path;
+
+    #[test]
+    fn only_ascending_neighbours_in_one_chunk_share_a_disk_read() {
+        let range = |content: &[u8], from_kib: u32, to_kib: u32| ChunkRange {
+            offset: from_kib << 10,
+            len: (to_kib - from_kib) << 10,
+            ..ChunkRange::entire(ChunkHash::of(content), 16 << 20)
+        };
+        let runs = vec![
+            vec![
+                range(b"a", 4, 100),
+                range(b"a", 104, 500),
+                range(b"a", 564, 1_024),
+            ],
+            // It would make the read too long.
+            vec![range(b"a", 1_028, 1_032)],
+            // The gap is too wide.
+            vec![range(b"a", 1_100, 1_104)],
+            vec![range(b"b", 1_104, 1_108)],
+            vec![range(b"b", 1_100, 1_104)],
+        ];
+        assert_eq!(runs_of(runs.concat()), runs);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_range_is_read_completely_with_any_piece_size() {

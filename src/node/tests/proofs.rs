@@ -351,6 +351,15 @@ async fn ranges_that_are_read_together_need_a_proof_each_and_are_bounded() {
     let get = |ranges| exchange(&connection, ClientRequest::GetRanges(ranges), Bytes::new());
     let outboards = ClientResponse::Outboards(vec![Bytes::new(); 10]);
     assert_eq!(get(vec![stored; 10]).await, outboards);
+    // The node reads them in another order than it responds.
+    let parts = [9, 2, 0, 14, 3].map(|page| ChunkRange {
+        offset: page * 4_096,
+        len: 4_096,
+        ..stored.1
+    });
+    let outboards = parts.map(|part| dfs_core::outboard::from_chunk(&part, &bytes));
+    let response = get(parts.map(|part| (stored.0, part)).into()).await;
+    assert_eq!(response, ClientResponse::Outboards(outboards.into()));
     for (ranges, code) in [
         (vec![stored, proved(bob().uid, &bytes)], Code::Denied),
         (vec![stored, proved(Uid(0), &sample(2, 9))], Code::NotFound),

@@ -110,23 +110,44 @@ impl ChunkReader {
         Ok(stored.for_range(&range, &before, &after))
     }
 
-    /// Returns the outboard and the bytes of a valid range. They keep at most twice their size in memory.
-    pub(super) async fn read_with_outboard(&self, range: ChunkRange) -> Result<(Bytes, Bytes)> {
+    /// Returns the outboard and the bytes of each valid range, with one read from the first group to the
+    /// last. Together they keep at most twice their size in memory.
+    pub(super) async fn read_with_outboards(
+        &self,
+        ranges: &[ChunkRange],
+    ) -> Result<Vec<(Bytes, Bytes)>> {
         let stored = self.stored_outboard();
-        let read = stored.map_or(0..self.chunk_len(), |it| it.align_to_groups(range.bytes()));
-        let skipped = (u64::from(range.offset) - read.start) as usize;
-        let all = self.read_range(read).await?;
-        let (before, rest) = all.split_at(skipped);
-        let (wanted, after) = rest.split_at(range.len as usize);
-        let outboard = match stored {
-            _ if range.is_entire() => Bytes::new(),
-            Some(stored) => stored.for_range(&range, before, after),
-            None => self.outboard(range).await?,
+        let groups_of = |range: &ChunkRange| {
+            stored.map_or(0..self.chunk_len(), |it| it.align_to_groups(range.bytes()))
         };
-        if 2 * wanted.len() < all.len() {
-            return Ok((outboard, Bytes::copy_from_slice(wanted)));
+        let span = ranges
+            .iter()
+            .map(groups_of)
+            .reduce(|a, b| a.start.min(b.start)..a.end.max(b.end));
+        let span = span.unwrap_or_default();
+        let all = self.read_range(span.clone()).await?;
+        let part =
+            |from: u64, to: u64| &all[(from - span.start) as usize..(to - span.start) as usize];
+        let wanted_bytes: usize = ranges.iter().map(|range| range.len as usize).sum();
+        let mut results = Vec::with_capacity(ranges.len());
+        for range in ranges {
+            let groups = groups_of(range);
+            let Range { start, end } = range.bytes();
+            let outboard = match stored {
+                _ if range.is_entire() => Bytes::new(),
+                Some(stored) => {
+                    stored.for_range(range, part(groups.start, start), part(end, groups.end))
+                }
+                None => self.outboard(*range).await?,
+            };
+            let bytes = if 2 * wanted_bytes < all.len() {
+                Bytes::copy_from_slice(part(start, end))
+            } else {
+                all.slice_ref(part(start, end))
+            };
+            results.push((outboard, bytes));
         }
-        Ok((outboard, all.slice_ref(wanted)))
+        Ok(results)
     }
 
     fn stored_outboard(&self) -> Option<&Outboard> {

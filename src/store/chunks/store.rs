@@ -179,27 +179,30 @@ impl ChunkStore {
         if range.is_entire() {
             return Ok(Bytes::new());
         }
-        self.open_range(range).await?.outboard(range).await
+        self.open_ranges(&[range]).await?.outboard(range).await
     }
 
-    /// Returns the [outboard](Self::outboard) and the unverified bytes of a range, with one read of the disk.
+    /// Returns the [outboard](Self::outboard) and the unverified bytes of each of one or more ranges of a
+    /// chunk. It reads the disk once, including all bytes between the ranges.
     ///
     /// # Errors
     /// As for the outboard.
-    pub async fn read_with_outboard(&self, range: ChunkRange) -> Result<(Bytes, Bytes)> {
-        self.open_range(range)
-            .await?
-            .read_with_outboard(range)
-            .await
+    pub async fn read_with_outboards(&self, ranges: &[ChunkRange]) -> Result<Vec<(Bytes, Bytes)>> {
+        let reader = self.open_ranges(ranges).await?;
+        reader.read_with_outboards(ranges).await
     }
 
-    async fn open_range(&self, range: ChunkRange) -> Result<ChunkReader> {
+    async fn open_ranges(&self, ranges: &[ChunkRange]) -> Result<ChunkReader> {
         let invalid = || Err(Reason::Invalid(Invalid::Extent).into());
-        if !range.is_valid() || range.chunk.redundancy.is_erasure_coded() {
+        let Some(ChunkRange { chunk, .. }) = ranges.first().copied() else {
+            return invalid();
+        };
+        let is_valid = |range: &ChunkRange| range.is_valid() && range.chunk == chunk;
+        if !ranges.iter().all(is_valid) || chunk.redundancy.is_erasure_coded() {
             return invalid();
         }
-        let reader = self.open_read(range.chunk.into()).await?;
-        if reader.chunk_len() != u64::from(range.chunk_len) {
+        let reader = self.open_read(chunk.into()).await?;
+        if (ranges.iter()).any(|range| reader.chunk_len() != u64::from(range.chunk_len)) {
             return invalid();
         }
         // Wrong bytes give a wrong outboard, which the client notices like wrong bytes of the range.

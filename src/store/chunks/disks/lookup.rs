@@ -177,10 +177,16 @@ impl ChunkDisks {
         })
     }
 
-    /// See [`ChunkStore::read_with_outboard`].
-    pub fn read_with_outboard(&self, range: ChunkRange) -> BoxFuture<'_, Result<(Bytes, Bytes)>> {
-        self.read_any(range.chunk.into(), move |store| async move {
-            store.read_with_outboard(range).await
+    /// See [`ChunkStore::read_with_outboards`]. The ranges are those of `replica`.
+    pub fn read_with_outboards<'a>(
+        &'a self,
+        replica: FragmentId,
+        ranges: &[ChunkRange],
+    ) -> BoxFuture<'a, Result<Vec<(Bytes, Bytes)>>> {
+        let ranges: Arc<[ChunkRange]> = ranges.into();
+        self.read_any(replica, move |store| {
+            let ranges = ranges.clone();
+            async move { store.read_with_outboards(&ranges).await }
         })
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dfs_core::error::Code;
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::outboard;
-use dfs_core::types::ChunkRange;
+use dfs_core::types::{ChunkHash, ChunkRange};
 use dfs_env::kv::LmdbEngine;
 use dfs_env::real;
 use std::sync::Arc;
@@ -67,12 +67,25 @@ async fn packed_and_large_chunks_have_the_outboard_that_readers_expect() {
         let aligned = [entire, part(group, 2 * group), part(chunk_len - 5, 5)];
         let cut = [(1, 1), (0, 3), (15, 2), (17, 15), (5, 40), (47, 1)];
         let cut = cut.map(|(first, count)| part(first * 4_096, count * 4_096));
-        for range in aligned.into_iter().chain(cut) {
+        let ranges = [&cut[..], &aligned].concat();
+        let mut results = Vec::new();
+        for range in ranges.iter().copied() {
             let expected = outboard::from_chunk(&range, &bytes);
             assert_eq!(store.outboard(range).await.unwrap(), expected);
             let wanted = store.read(range.chunk.into(), range.offset.into(), range.len.into());
             let both = (expected, wanted.await.unwrap());
-            assert_eq!(store.read_with_outboard(range).await.unwrap(), both);
+            results.push(both);
+        }
+        for count in 1..=ranges.len() {
+            for (together, expected) in ranges.windows(count).zip(results.windows(count)) {
+                assert_eq!(store.read_with_outboards(together).await.unwrap(), expected);
+            }
+        }
+        let longer = ChunkRange::entire(entire.chunk.hash, chunk_len + 1);
+        let other = ChunkRange::entire(ChunkHash::of(b"other"), chunk_len);
+        for second in [longer, other] {
+            let mixed = store.read_with_outboards(&[entire, second]).await;
+            assert_eq!(mixed.unwrap_err().code, Code::Usage);
         }
         let unaligned = store.outboard(part(1, group)).await;
         assert_eq!(unaligned.unwrap_err().code, Code::Usage);
