@@ -43,7 +43,7 @@ pub struct Command {
 
 impl Command {
     /// Returns the command as it was proposed.
-    pub(crate) fn bytes(&self) -> Bytes {
+    pub fn bytes(&self) -> Bytes {
         self.payload.slice(self.payload.len() - self.len..)
     }
 }

@@ -49,7 +49,9 @@ impl RaftGroup {
     /// Returns a read index for a follower. It is committed.
     pub(super) async fn handle_read_index(&self) -> Result<LogPosition> {
         self.record_activity();
-        self.barrier.wait().await
+        let read_index = self.barrier.wait().await?;
+        self.network.thrifty.record_read_index(read_index.index.0);
+        Ok(read_index)
     }
 
     fn reach_read_index(&self) -> BoxFuture<'_, Result<()>> {

@@ -6,6 +6,7 @@ use crate::group::election_state::ElectionState;
 use crate::group::heartbeat::{Heartbeats, run_timers};
 use crate::group::replica::{RaftGroup, millis};
 use crate::network::client::NetworkFactory;
+use crate::network::thrifty::Thrifty;
 use crate::options::{GroupOptions, config};
 use crate::storage::log::{self, GroupLog, Installing, LogStore};
 use crate::storage::state_machine::StateMachineAdapter;
@@ -51,12 +52,14 @@ impl RaftGroup {
             let has_history = log.state(group).purged.is_some() || log.state(group).vote.is_some();
             log::align_with_state(&*log, group, state.applied().position).await?;
             let installing = Installing::default();
-            let network = NetworkFactory::new(group, replica, transport, state.clone());
+            let group_log = GroupLog::new(log.clone(), group, installing.clone());
+            let thrifty = Arc::new(Thrifty::new(group_log.committed.clone()));
+            let network = NetworkFactory::new(group, replica, transport, state.clone(), thrifty);
             let started = Raft::new(
                 replica.0,
                 Arc::new(config),
                 network.clone(),
-                GroupLog::new(log.clone(), group, installing.clone()),
+                group_log,
                 StateMachineAdapter {
                     state: state.clone(),
                 },

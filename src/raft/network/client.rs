@@ -6,6 +6,7 @@ use crate::format::message::{Envelope, Request, Response};
 use crate::network::commits;
 use crate::network::progress::{ProgressTracker, SnapshotTransfer};
 use crate::network::read_index::ReadIndexPending;
+use crate::network::thrifty::Thrifty;
 use crate::network::votes::PendingVotes;
 use crate::storage::state_machine::SnapshotHandle;
 use crate::traits::{PeerTransport, Route, SendMode, StateMachine};
@@ -55,6 +56,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) read_pending: ReadIndexPending,
     /// The snapshots that this replica sends, and what it has learned about their receivers.
     pub(crate) progress_tracker: Arc<ProgressTracker>,
+    pub(crate) thrifty: Arc<Thrifty>,
     votes: Arc<PendingVotes>,
     withholds_appends: Arc<AtomicBool>,
 }
@@ -65,6 +67,7 @@ impl NetworkFactory {
         from: ReplicaId,
         transport: Arc<dyn PeerTransport>,
         state: Arc<dyn StateMachine>,
+        thrifty: Arc<Thrifty>,
     ) -> Self {
         NetworkFactory {
             group,
@@ -73,6 +76,7 @@ impl NetworkFactory {
             state,
             read_pending: ReadIndexPending::default(),
             progress_tracker: Arc::default(),
+            thrifty,
             votes: Arc::default(),
             withholds_appends: Arc::default(),
         }
@@ -335,6 +339,7 @@ impl RaftNetworkV2<Types> for ReplicaClient {
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|e| e.log_id).or(previous);
         let durable = self.known_durable(previous);
+        let sent = self.factory.thrifty.before_send(&request);
         let request = Request::Append(request.into());
         let response = match self.kind {
             ClientKind::Heartbeats => self.send_heartbeat(request).await?,
@@ -344,6 +349,9 @@ impl RaftNetworkV2<Types> for ReplicaClient {
             Response::Append(reply) => {
                 let response = reply.into();
                 self.check_for_reversion(durable, previous, last, &response)?;
+                if let (Some(append), AppendEntriesResponse::Success) = (sent, &response) {
+                    self.factory.thrifty.pause_after(append).await;
+                }
                 Ok(response)
             }
             other => unexpected(&other),
@@ -459,6 +467,7 @@ mod tests {
             ReplicaId(1),
             ModelTransport::new(1, &Arc::default()),
             Journal::bootstrapped(&[(ReplicaId(1), node(1))]),
+            Arc::default(),
         )
     }
 
@@ -524,8 +533,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn snapshot_is_rarely_rebuilt_for_a_receiver_without_free_space() {
         let state = Journal::bootstrapped(&[(ReplicaId(1), node(1))]);
-        let mut factory =
-            NetworkFactory::new(GROUP, ReplicaId(1), Arc::new(FullDiskPeer), state.clone());
+        let mut factory = NetworkFactory::new(
+            GROUP,
+            ReplicaId(1),
+            Arc::new(FullDiskPeer),
+            state.clone(),
+            Arc::default(),
+        );
         let mut client = factory.new_snapshot_client(2, &node(2)).await;
         let end = Instant::now() + Duration::from_secs(3_600);
         while Instant::now() < end {

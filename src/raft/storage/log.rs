@@ -22,6 +22,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes per log read, for replication and for applying. Keeps a message far below the frame limit
 /// and bounds the entries queued for the state machine.
@@ -156,6 +157,8 @@ pub(crate) struct GroupLog {
     store: Arc<dyn LogStore>,
     group: GroupId,
     installing: Installing,
+    /// The latest commit index that openraft has saved. Its metrics show that only later.
+    pub(crate) committed: Arc<AtomicU64>,
     /// The argument of a truncation that is deferred until a snapshot is installed.
     deferred_truncation: Option<Option<LogPosition>>,
 }
@@ -166,6 +169,7 @@ impl GroupLog {
             store,
             group,
             installing,
+            committed: Arc::default(),
             deferred_truncation: None,
         }
     }
@@ -294,6 +298,7 @@ impl RaftLogStorage<Types> for GroupLog {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(committed) = committed {
+            self.committed.store(committed.index, Ordering::Relaxed);
             let bytes = codec::encode(&position(&committed)).into();
             self.store.save_committed(self.group, bytes);
         }

@@ -10,6 +10,7 @@ pub(crate) mod members;
 pub(crate) mod model;
 pub(crate) mod quiesce;
 pub(crate) mod snapshot;
+mod thrifty;
 
 use crate::group::barrier;
 use crate::group::replica::RaftGroup;
