@@ -330,6 +330,7 @@ async fn batch_loop(
         };
         let stamped = proposal.time;
         let command = dfs_raft::Command::encode(&Command::Propose(proposal));
+        let encoded = command.bytes();
         let machine = machine.clone();
         let began = tokio::time::Instant::now();
         let mut proposing =
@@ -339,6 +340,10 @@ async fn batch_loop(
         let first_poll = futures::poll!(&mut proposing);
         // Not before the proposal has woken the group, for `is_idle`.
         dequeue();
+        // A busy node has no idle processor for this, and applies its entries in batches.
+        if first_poll.is_pending() && !entry.has_others_in_flight() {
+            machine.speculate(encoded);
+        }
         let waiting = async move {
             let reply = match first_poll {
                 Poll::Ready(reply) => reply,

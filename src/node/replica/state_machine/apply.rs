@@ -1,6 +1,7 @@
-//! Applies committed entries and publishes their record changes atomically with the applied
-//! position. Called by the state machine, on the blocking pool.
+//! Applies entries in two steps: stages their record changes on the blocking pool, and publishes them
+//! atomically with the applied position. Called by the state machine.
 
+use crate::replica::state_machine::context::MachineContext;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, LogIndex, NodeId, Revision};
@@ -12,7 +13,6 @@ use dfs_shard::schema::payload::SplitOff;
 use dfs_store::meta::{MetaStore, ReadView, ReplicaApplyState, ReplicaRecord, SplitChild};
 use dfs_store::wal::LogPosition;
 use dfs_store::{KeyspaceRead, RecordChange};
-use std::sync::Arc;
 
 /// The bootstrap state counts as the first log entry.
 pub(crate) const BOOTSTRAP_POSITION: LogPosition = LogPosition {
@@ -20,6 +20,10 @@ pub(crate) const BOOTSTRAP_POSITION: LogPosition = LogPosition {
     leader: 0,
     index: LogIndex(1),
 };
+
+/// The changes of a few operations with inline content. Publishing them takes about 0.1 ms.
+const SMALL_RECORDS_MAX: usize = 128;
+const SMALL_BYTES_MAX: usize = 128 << 10;
 
 /// The result of applying entries.
 #[derive(Default)]
@@ -38,20 +42,25 @@ pub(crate) struct AppliedEntries {
     pub changed_shards: Vec<GroupId>,
 }
 
-/// Applies entries on top of `before` and publishes their changes. Stops early once `bytes_max`
-/// bytes of changes are staged, to bound memory.
-pub(super) fn apply_entries(
-    store: &Arc<MetaStore>,
-    before: ReplicaRecord,
-    node: NodeId,
-    entries: &[Committed],
-    bytes_max: usize,
-) -> Result<AppliedEntries> {
-    let view = store.view(before.keyspaces)?;
+/// The effects of entries, which no reader sees yet.
+pub(super) struct StagedEntries {
+    done: AppliedEntries,
+    changes: Vec<RecordChange>,
+    splits: Vec<SplitChild>,
+}
+
+/// Computes the effects of entries on top of `before`, and changes nothing. Stops early once
+/// [`MachineContext::applied_bytes_max`] bytes of changes are staged, to bound memory.
+pub(super) fn stage_entries(
+    context: &MachineContext,
+    before: &ReplicaRecord,
+    entries: &[&CommittedPayload],
+) -> Result<StagedEntries> {
+    let view = context.store.view(before.keyspaces)?;
     let mut done = AppliedEntries::default();
     let mut changes = Vec::new();
     let mut splits = Vec::new();
-    let is_command = |entry: &Committed| matches!(entry.payload, CommittedPayload::Command(_));
+    let is_command = |entry: &&CommittedPayload| matches!(entry, CommittedPayload::Command(_));
     if !entries.iter().any(is_command) {
         done.replies = entries.iter().map(|_| Box::new(()) as Reply).collect();
     } else if before.group == GroupId::ROOT {
@@ -63,9 +72,9 @@ pub(super) fn apply_entries(
     } else {
         let view = dfs_shard::ShardView::new(&view as &dyn KeyspaceRead)?;
         let mut batch = dfs_shard::WriteBatch::new(&view)?;
-        done.replies = apply_shard(&mut batch, entries, bytes_max)?;
+        done.replies = apply_shard(&mut batch, entries, context.applied_bytes_max)?;
         for child in batch.take_split_off() {
-            splits.push(child_replica(child, node));
+            splits.push(child_replica(child, context.node));
         }
         done.has_split = !splits.is_empty();
         done.reattached = batch.is_reattached();
@@ -73,21 +82,48 @@ pub(super) fn apply_entries(
         changes = view.to_stored(batch.finish())?;
         done.rows = changes.iter().filter_map(changelog_row).collect();
     }
-    // Drop the view first, so that the old values need not be retained for it.
-    drop(view);
-    let mut applied = before.applied;
-    for entry in &entries[..done.replies.len()] {
-        debug_assert!(
-            entry.position.index > applied.position.index,
-            "system invariant 9: an entry is applied twice"
-        );
-        applied.position = entry.position;
-        if let CommittedPayload::Members(members) = &entry.payload {
-            applied.members = members.clone();
-        }
+    Ok(StagedEntries {
+        done,
+        changes,
+        splits,
+    })
+}
+
+impl StagedEntries {
+    /// Returns whether the Raft thread can publish them without delaying its timers.
+    pub(super) fn is_small(&self) -> bool {
+        let values = self.changes.iter().flat_map(|(_, value)| value);
+        self.splits.is_empty()
+            && self.changes.len() <= SMALL_RECORDS_MAX
+            && values.map(Bytes::len).sum::<usize>() <= SMALL_BYTES_MAX
     }
-    store.publish_split((before.group, before.replica), applied, changes, splits)?;
-    Ok(done)
+
+    /// Publishes the changes with the position of the last of the `entries` that was staged.
+    pub(super) fn publish(
+        self,
+        store: &MetaStore,
+        before: ReplicaRecord,
+        entries: &[Committed],
+    ) -> Result<AppliedEntries> {
+        let mut applied = before.applied;
+        for entry in &entries[..self.done.replies.len()] {
+            debug_assert!(
+                entry.position.index > applied.position.index,
+                "system invariant 9: an entry is applied twice"
+            );
+            applied.position = entry.position;
+            if let CommittedPayload::Members(members) = &entry.payload {
+                applied.members = members.clone();
+            }
+        }
+        store.publish_split(
+            (before.group, before.replica),
+            applied,
+            self.changes,
+            self.splits,
+        )?;
+        Ok(self.done)
+    }
 }
 
 /// Returns the row that a change of a shard's records adds to the changelog, if any.
@@ -116,7 +152,7 @@ fn child_replica(new: SplitOff, node: NodeId) -> SplitChild {
 
 fn apply_shard(
     batch: &mut dfs_shard::WriteBatch<'_>,
-    entries: &[Committed],
+    entries: &[&CommittedPayload],
     bytes_max: usize,
 ) -> Result<Vec<Reply>> {
     let mut replies = Vec::with_capacity(entries.len());
@@ -124,7 +160,7 @@ fn apply_shard(
         if batch.memory_bytes() >= bytes_max || batch.has_new_layout() {
             break;
         }
-        replies.push(match &entry.payload {
+        replies.push(match entry {
             CommittedPayload::Command(command) => {
                 Box::new(dfs_shard::apply_bytes(batch, command)?) as Reply
             }
@@ -134,11 +170,14 @@ fn apply_shard(
     Ok(replies)
 }
 
-fn apply_root(view: &ReadView, entries: &[Committed]) -> Result<(Vec<RecordChange>, Vec<Reply>)> {
+fn apply_root(
+    view: &ReadView,
+    entries: &[&CommittedPayload],
+) -> Result<(Vec<RecordChange>, Vec<Reply>)> {
     let mut staged = dfs_root::StagedRecords::new(view);
     let mut replies = Vec::with_capacity(entries.len());
     for entry in entries {
-        replies.push(match &entry.payload {
+        replies.push(match entry {
             CommittedPayload::Command(command) => {
                 let (changes, reply) = dfs_root::apply(&staged, command)?;
                 staged.write(changes);

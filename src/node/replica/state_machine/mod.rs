@@ -4,6 +4,7 @@
 //!
 //! - `context`: what the state machines of a node share.
 //! - `apply`: applies one batch of entries; `watchers`: wakes the watches that it concerns.
+//! - `speculation`: lets a leader begin that before the commit.
 //! - `snapshot`, `spool`: Raft snapshots and their files.
 //! - `stuck`: waits for repair when an entry needs a corrupt record.
 //! - `suspects`: the groups in whose records a read found corruption.
@@ -12,6 +13,7 @@ pub(crate) mod apply;
 mod context;
 mod convert;
 pub(super) mod snapshot;
+mod speculation;
 pub(crate) mod spool;
 mod stuck;
 pub(crate) mod suspects;
@@ -20,9 +22,11 @@ mod watchers;
 pub use context::MachineContext;
 
 use crate::replica::metrics::ReplicaMetrics;
-use crate::replica::state_machine::apply::apply_entries;
+use crate::replica::state_machine::apply::{StagedEntries, stage_entries};
 use crate::replica::state_machine::convert::{applied_mark, staged_keyspace};
+use crate::replica::state_machine::speculation::Speculation;
 use crate::storage::GroupView;
+use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, Inode, LogIndex, ReplicaId, ShardIndex, ShardTime};
 use dfs_env::wait_until;
@@ -93,6 +97,7 @@ pub struct GroupStateMachine {
     prefix: RwLock<Option<Arc<str>>>,
     /// The shard's prefix in the routes.
     route_prefix: RwLock<Option<Arc<str>>>,
+    speculation: Speculation,
     /// The polls that wait for the shard's changes.
     pub watchers: watchers::Watchers,
 }
@@ -116,6 +121,7 @@ impl GroupStateMachine {
             lacks_snapshot_space: AtomicBool::new(false),
             prefix: RwLock::default(),
             route_prefix: RwLock::default(),
+            speculation: Speculation::default(),
             watchers: watchers::Watchers::default(),
         });
         machine.refresh_prefix();
@@ -290,6 +296,13 @@ impl GroupStateMachine {
         self.replica_records().map(mark).unwrap_or_default()
     }
 
+    /// Starts to stage the changes of a command that is expected to be the next entry.
+    pub(crate) fn speculate(&self, command: Bytes) {
+        if let Ok((before, _)) = self.replica_records() {
+            self.speculation.start(&self.context, before, command);
+        }
+    }
+
     /// Applies one or more of the entries, starting at index `from`, and responds to their
     /// proposers. Returns how many it has applied.
     async fn apply_batch(
@@ -302,10 +315,14 @@ impl GroupStateMachine {
         let (before, _) = self.replica_records()?;
         let is_routine = self.group != GroupId::ROOT && !self.is_stuck();
         let respond_at_once = respond.clone();
+        let began = self.now();
+        let staged = self.speculation.take(&before, &entries[from].payload).await;
+        let is_small = staged.as_ref().is_some_and(StagedEntries::is_small);
         let work = move || {
             let entries = &entries[from..];
-            let bytes_max = context.applied_bytes_max;
-            let applied = apply_entries(&context.store, before, context.node, entries, bytes_max);
+            let payloads = || Vec::from_iter(entries.iter().map(|entry| &entry.payload));
+            let staged = staged.map_or_else(|| stage_entries(&context, &before, &payloads()), Ok);
+            let applied = staged?.publish(&context.store, before, entries);
             applied.map(|mut applied| {
                 let count = applied.replies.len();
                 // The changes are published. Unless a proposer may rely on the steps below, it
@@ -316,8 +333,11 @@ impl GroupStateMachine {
                 (count, applied)
             })
         };
-        let began = self.now();
-        let (count, applied) = self.context.raft_env.run_blocking(work).await?;
+        let (count, applied) = if is_small {
+            work()?
+        } else {
+            self.context.raft_env.run_blocking(work).await?
+        };
         let took = self.now().saturating_sub(began);
         self.metrics().record_apply(took, count);
         if self.group == GroupId::ROOT {

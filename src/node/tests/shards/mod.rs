@@ -15,5 +15,6 @@ mod posix;
 mod ranges;
 mod snapshot_reads;
 mod snapshots;
+mod speculation;
 mod split;
 mod trash;
