@@ -6,6 +6,7 @@ use crate::caller::Caller;
 use crate::meta::read::ranges::PageRequest;
 use crate::node::Node;
 use crate::rpc::key_scope::ensure_in_scope;
+use crate::rpc::span::request_span;
 use crate::rpc::{exchange, peer};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel};
@@ -15,15 +16,11 @@ use dfs_shard::read::AccessQuery;
 use futures::future::{BoxFuture, TryFutureExt};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use tracing::{Instrument, Span};
 
 /// A `StatMany` that resolves up to this many names costs about as much as a listing page, and is
 /// not a long read.
 const SHORT_NAMES_MAX: usize = 2_048;
-
-/// Numbers the requests of this process, for the log only.
-static NEXT_REQUEST_ID: AtomicU64 = AtomicU64::new(1);
 
 /// The service that the endpoint calls for each incoming stream.
 pub(crate) struct NodeService(pub Arc<Node>);
@@ -31,22 +28,24 @@ pub(crate) struct NodeService(pub Arc<Node>);
 impl Service for NodeService {
     fn serve(&self, mut incoming: Incoming) -> BoxFuture<'static, ()> {
         let node = self.0.clone();
-        let id = NEXT_REQUEST_ID.fetch_add(1, Ordering::Relaxed);
-        // The level is the highest, so that no filter hides the span of a line that it passes. The
-        // fields are formatted for every request, so they are only numbers.
-        let span = match &incoming.peer {
-            Peer::Node { id: from, .. } => tracing::error_span!("request", id, from_node = from.0),
-            _ => tracing::error_span!("request", id),
+        let sender = match &incoming.peer {
+            Peer::Node { id, .. } => Some(*id),
+            _ => None,
         };
         let remote = incoming.remote;
-        match (incoming.alpn, &incoming.peer) {
-            (ALPN_NODE, &Peer::Node { id: from, .. }) => traced(span, remote, async move {
+        match (incoming.alpn, sender) {
+            // Its span depends on the request.
+            (ALPN_NODE, Some(from)) => traced(Span::none(), remote, async move {
                 peer::serve(node, from, &mut incoming.stream).await
             }),
-            (ALPN_JOIN, _) => traced(span, remote, async move {
+            (ALPN_JOIN, _) => traced(request_span(sender), remote, async move {
                 join::serve(node.auth.clone(), remote, &mut incoming.stream).await
             }),
-            _ => traced(span, remote, exchange::serve(node, incoming)),
+            _ => traced(
+                request_span(sender),
+                remote,
+                exchange::serve(node, incoming),
+            ),
         }
     }
 }

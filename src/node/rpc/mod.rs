@@ -14,6 +14,7 @@
 //! - `chunks`: the queries about the state of chunks.
 //! - `space`: those about space and unfinished uploads.
 //! - `peer`: the requests of other nodes.
+//! - `span`: the id of a request in the log.
 
 mod accounts;
 mod admin;
@@ -32,3 +33,4 @@ mod locate;
 pub(crate) mod mutate_many;
 mod peer;
 mod space;
+mod span;

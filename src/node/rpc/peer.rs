@@ -4,6 +4,7 @@
 use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::rpc::accounts::list_tokens_as_leader;
+use crate::rpc::span::request_span;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{FragmentId, NodeId, ReadLevel, Subject};
@@ -13,6 +14,7 @@ use dfs_proto::call::{PutChunk, RelayChunk};
 use dfs_proto::space::{SpaceAnswer, SpaceQuery};
 use dfs_proto::{NodeHeartbeat, PeerRequest, PeerResponse};
 use std::sync::Arc;
+use tracing::{Instrument, Span};
 
 /// Serves one stream from another node. Returns an error only if the stream itself fails.
 pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) -> Result<()> {
@@ -28,6 +30,20 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
         }
     };
     drop(frame);
+    // Raft messages are the most frequent requests, and their log lines name the group instead.
+    let span = match call {
+        PeerRequest::Raft(_) | PeerRequest::RaftHeartbeats(_) => Span::none(),
+        _ => request_span(Some(from)),
+    };
+    respond(&node, from, call, stream).instrument(span).await
+}
+
+async fn respond(
+    node: &Arc<Node>,
+    from: NodeId,
+    call: PeerRequest,
+    stream: &mut Stream,
+) -> Result<()> {
     match call {
         PeerRequest::PutFragment {
             fragment,
@@ -41,7 +57,7 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
                 epoch,
                 compression,
             };
-            receive_fragment(&node, request, stream).await
+            receive_fragment(node, request, stream).await
         }
         PeerRequest::RelayFragment {
             fragment,
@@ -57,7 +73,7 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
                 compression,
                 next,
             };
-            relay_replica(&node, request, stream).await
+            relay_replica(node, request, stream).await
         }
         PeerRequest::GetFragment {
             fragment,

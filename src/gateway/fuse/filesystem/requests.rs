@@ -148,8 +148,6 @@ impl Requests {
             }
             reply.send(result);
         };
-        let id = request.request_id();
-        let span = tracing::error_span!("request", id = id.0).entered();
         let handler = handler(self.handlers.clone(), caller.clone());
         let mut handler = Box::pin(caller.clone().scope(handler));
         // No wake-up is lost: the task polls again, with its own waker.
@@ -157,6 +155,7 @@ impl Requests {
         if let Poll::Ready(result) = handler.as_mut().poll(&mut context) {
             return send(self, result);
         }
+        let id = request.request_id();
         let requests = self.clone();
         self.waiting.lock().insert(id, (caller.clone(), abandon));
         let task = async move {
@@ -164,7 +163,8 @@ impl Requests {
             requests.waiting.lock().remove(&id);
             requests.ended.notify_waiters();
         };
-        let task = task.instrument(span.exit());
+        // Only now, because a span costs a quarter as much as a call that a cache answers.
+        let task = task.instrument(tracing::error_span!("request", id = id.0));
         self.env.spawn.spawn("file system call", Box::pin(task));
     }
 
