@@ -141,6 +141,43 @@ def test_sigterm_commits_mapped_pages_and_accepts_no_later_change(new_mount, b):
     assert program.returncode == -signal.SIGBUS
 
 
+# Python's own mmap keeps a duplicate of the descriptor, whose close would wait for the mount.
+IDLE_MAPPER = """
+import ctypes, os, sys
+fd = os.open(sys.argv[1], os.O_RDWR)
+ctypes.CDLL(None).mmap(None, 3, 3, 1, fd, 0)
+os.close(fd)
+print(flush=True)
+input()
+"""
+
+
+def test_a_file_whose_release_an_unmount_has_dropped_is_no_loss(new_mount):
+    mount = new_mount()
+    (mount.path / "file").write_bytes(b"old")
+    command = [sys.executable, "-c", IDLE_MAPPER, mount.path / "file"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        program.stdout.readline()
+        mount.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, mount.process.pid, os.WSTOPPED)
+        program.communicate(b"\n")
+    mount.detach()
+    mount.process.send_signal(signal.SIGCONT)
+    assert mount.wait() == 0, mount.log()
+
+
+@pytest.mark.root
+def test_an_abort_reports_that_mapped_pages_may_be_lost(new_mount):
+    mount = new_mount()
+    (mount.path / "file").write_bytes(b"old")
+    command = [sys.executable, "-c", MAPPER, mount.path / "file"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        program.stdout.readline()
+        run("umount", "-f", mount.path, status=None)
+        assert mount.wait() == 1 and "since its last msync" in mount.log()
+        program.kill()
+
+
 def test_sigterm_unmounts_a_busy_mount_and_commits_its_open_files(new_mount, b):
     mount = new_mount()
     fd = os.open(mount.path / "file", os.O_RDWR | os.O_CREAT)

@@ -19,7 +19,7 @@ use super::table::{Descriptor, Files};
 use super::timer;
 use crate::errno::Result;
 use crate::inodes::Inodes;
-use crate::kernel::Caller;
+use crate::kernel::{Caller, Connection};
 
 /// Pause between attempts to commit a closed file.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -197,11 +197,14 @@ impl Files {
     }
 
     /// Has the kernel write the changed pages of all mappings back, and drop them. A program that uses a
-    /// mapping afterwards needs a READ first.
+    /// mapping afterwards needs a READ first. `connection` is asked at the end.
     ///
     /// # Errors
     /// If pages may be lost.
-    pub async fn write_back_mappings(&self) -> dfs_client::Result<()> {
+    pub async fn write_back_mappings(
+        &self,
+        connection: impl FnOnce() -> Connection,
+    ) -> dfs_client::Result<()> {
         let write_back = |inode| async move {
             let dropped = self
                 .inodes
@@ -210,9 +213,16 @@ impl Files {
             let is_written = timeout(WRITE_BACK_TIMEOUT, dropped).await == Ok(Ok(()));
             (!is_written).then_some(inode)
         };
-        let failed = join_all(self.mappable_inodes().into_iter().map(write_back)).await;
+        let inodes = self.mappable_inodes();
+        let failed = join_all(inodes.iter().copied().map(write_back)).await;
+        // Kernels differ in how they respond to a notification once the connection has ended.
+        let failed = match connection() {
+            Connection::Open => failed.into_iter().flatten().collect(),
+            Connection::Unmounted => Vec::new(),
+            Connection::Aborted => Vec::from_iter(inodes),
+        };
         let mut result = Ok(());
-        for inode in failed.into_iter().flatten() {
+        for inode in failed {
             let mut error =
                 Error::failed("cannot save what a mapping may have changed since its last msync");
             if let Ok(path) = self.inodes.path(self.inodes.file_id(inode)) {

@@ -8,7 +8,7 @@ use super::takeover::{Listener, Predecessor, pid_namespace};
 use crate::files::Files;
 use crate::filesystem::{Filesystem, Handlers, Metrics, Requests};
 use crate::inodes::Inodes;
-use crate::kernel::Notifier;
+use crate::kernel::{Connection, Notifier};
 use crate::namespace::Namespace;
 use crate::options::MountOptions;
 use dfs_client::{ChunkCache, DiskCache, real_env};
@@ -148,9 +148,15 @@ impl Mount {
         };
         drop(listener);
         let served = served.map_err(|e| Error::io("serve the mount", point.path(), &e));
-        let detach = move || detach_own(&point, &mounted, &device);
-        let detached = self.env.run_blocking(detach).await;
-        self.close(give_up).await.and(served).and(detached)?;
+        let detach = move || (detach_own(&point, &mounted, &device), device);
+        let (detached, device) = self.env.run_blocking(detach).await;
+        let connection = || match detached {
+            _ if is_connected(&device) => Connection::Open,
+            Ok(Connection::Open | Connection::Unmounted) => Connection::Unmounted,
+            Ok(Connection::Aborted) | Err(_) => Connection::Aborted,
+        };
+        let closed = self.close(connection, give_up).await;
+        closed.and(served).and(detached)?;
         Ok(Ending::Unmounted)
     }
 
@@ -214,13 +220,17 @@ impl Mount {
     }
 
     /// Commits what is left. No call succeeds once the last commits have started.
-    async fn close(self, give_up: impl Future<Output = ()>) -> Result<()> {
+    async fn close(
+        self,
+        connection: impl FnOnce() -> Connection,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<()> {
         let requests = &self.requests;
         requests.close();
         let commit = async {
             let _ = timeout(CALLS_TIMEOUT, requests.all_ended()).await;
             let files = &requests.handlers().files;
-            let written = files.write_back_mappings().await;
+            let written = files.write_back_mappings(connection).await;
             requests.abandon_all();
             Box::pin(files.close_all()).await.and(written)
         };
@@ -255,14 +265,21 @@ fn closed_disk_cache(client: &Client, options: &MountOptions) -> Option<DiskCach
 }
 
 /// Detaches the mount, unless another process has done so. The directory may have another mount by now,
-/// and once a connection has ended, that one may also have its device number.
-fn detach_own(point: &MountPoint, own: &Mounted, device: &OwnedFd) -> Result<()> {
+/// and once a connection has ended, that one may also have its device number. Returns the state that the
+/// connection had before.
+fn detach_own(point: &MountPoint, own: &Mounted, device: &OwnedFd) -> Result<Connection> {
     let is_listed = point.mounted()?.as_ref() == Some(own);
-    if is_listed && (is_connected(device) || point.is_dead()) {
-        point.detach()
+    let connection = if is_connected(device) {
+        Connection::Open
+    } else if is_listed && point.is_dead() {
+        Connection::Aborted
     } else {
-        Ok(())
+        return Ok(Connection::Unmounted);
+    };
+    if is_listed {
+        point.detach()?;
     }
+    Ok(connection)
 }
 
 /// The device reports an error once its file system is unmounted or its connection aborted.
