@@ -167,13 +167,14 @@ def test_a_file_whose_release_an_unmount_has_dropped_is_no_loss(new_mount):
 
 
 @pytest.mark.root
-def test_an_abort_reports_that_mapped_pages_may_be_lost(new_mount):
+@pytest.mark.parametrize("flags", ["-f", "-fl"])
+def test_an_abort_reports_that_mapped_pages_may_be_lost(new_mount, flags):
     mount = new_mount()
     (mount.path / "file").write_bytes(b"old")
     command = [sys.executable, "-c", MAPPER, mount.path / "file"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
         program.stdout.readline()
-        run("umount", "-f", mount.path, status=None)
+        run("umount", flags, mount.path, status=None)
         assert mount.wait() == 1 and "since its last msync" in mount.log()
         program.kill()
 

@@ -197,13 +197,13 @@ impl Files {
     }
 
     /// Has the kernel write the changed pages of all mappings back, and drop them. A program that uses a
-    /// mapping afterwards needs a READ first. `connection` is asked at the end.
+    /// mapping afterwards needs a READ first. `connection` is awaited at the end.
     ///
     /// # Errors
     /// If pages may be lost.
     pub async fn write_back_mappings(
         &self,
-        connection: impl FnOnce() -> Connection,
+        connection: impl Future<Output = Connection>,
     ) -> dfs_client::Result<()> {
         let write_back = |inode| async move {
             let dropped = self
@@ -214,9 +214,12 @@ impl Files {
             (!is_written).then_some(inode)
         };
         let inodes = self.mappable_inodes();
+        if inodes.is_empty() {
+            return Ok(());
+        }
         let failed = join_all(inodes.iter().copied().map(write_back)).await;
         // Kernels differ in how they respond to a notification once the connection has ended.
-        let failed = match connection() {
+        let failed = match connection.await {
             Connection::Open => failed.into_iter().flatten().collect(),
             Connection::Unmounted => Vec::new(),
             Connection::Aborted => Vec::from_iter(inodes),

@@ -4,6 +4,7 @@
 
 use super::mount_point::MountPoint;
 use super::mount_table::Mounted;
+use super::superblock::Superblock;
 use super::takeover::{Listener, Predecessor, pid_namespace};
 use crate::files::Files;
 use crate::filesystem::{Filesystem, Handlers, Metrics, Requests};
@@ -131,6 +132,7 @@ impl Mount {
             Some(predecessor) => self.take_over(predecessor, &point, &mut stop).await?,
             None => self.mount(&point).await?,
         };
+        let superblock = Superblock::of(&mounted);
         ready();
         if let Some(predecessor) = predecessor {
             predecessor.dismiss(self.disk_cache.clone());
@@ -150,10 +152,13 @@ impl Mount {
         let served = served.map_err(|e| Error::io("serve the mount", point.path(), &e));
         let detach = move || (detach_own(&point, &mounted, &device), device);
         let (detached, device) = self.env.run_blocking(detach).await;
-        let connection = || match detached {
-            _ if is_connected(&device) => Connection::Open,
-            Ok(Connection::Open | Connection::Unmounted) => Connection::Unmounted,
-            Ok(Connection::Aborted) | Err(_) => Connection::Aborted,
+        let connection = async {
+            match detached {
+                _ if is_connected(&device) => Connection::Open,
+                Ok(Connection::Aborted) | Err(_) => Connection::Aborted,
+                Ok(_) if superblock.stays_in_use().await => Connection::Aborted,
+                Ok(_) => Connection::Unmounted,
+            }
         };
         let closed = self.close(connection, give_up).await;
         closed.and(served).and(detached)?;
@@ -222,7 +227,7 @@ impl Mount {
     /// Commits what is left. No call succeeds once the last commits have started.
     async fn close(
         self,
-        connection: impl FnOnce() -> Connection,
+        connection: impl Future<Output = Connection>,
         give_up: impl Future<Output = ()>,
     ) -> Result<()> {
         let requests = &self.requests;
