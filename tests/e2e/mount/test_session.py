@@ -179,6 +179,27 @@ def test_an_abort_reports_that_mapped_pages_may_be_lost(new_mount, flags):
         program.kill()
 
 
+@pytest.mark.root
+def test_an_abort_is_reported_without_sysfs(new_mount, namespaces):
+    mount = new_mount(start=False)
+    (mount.dir / "mapper.py").write_text(MAPPER)
+    script = f"""
+        mount -t tmpfs none /sys
+        mkfifo ready mapped held
+        dfs mount "$REMOTE" mnt >ready 2>log &
+        served=$!
+        read -r _ <ready
+        printf old >mnt/file
+        {sys.executable} mapper.py mnt/file <>held >mapped &
+        read -r _ <mapped
+        umount -f -l mnt
+        wait $served || echo "status $?"
+        cat log
+    """
+    output = in_namespace(mount, script)
+    assert "status 1" in output and "since its last msync" in output, output
+
+
 def test_sigterm_unmounts_a_busy_mount_and_commits_its_open_files(new_mount, b):
     mount = new_mount()
     fd = os.open(mount.path / "file", os.O_RDWR | os.O_CREAT)

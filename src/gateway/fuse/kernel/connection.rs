@@ -6,6 +6,6 @@ pub enum Connection {
     Open,
     /// No file is open or mapped any more. The last RELEASE requests may not have arrived.
     Unmounted,
-    /// It was ended by force, as by `umount -f`, while programs may have used the mount.
+    /// It was or may have been ended by force, as by `umount -f`, while programs used the mount.
     Aborted,
 }

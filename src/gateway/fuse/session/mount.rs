@@ -156,7 +156,7 @@ impl Mount {
             match detached {
                 _ if is_connected(&device) => Connection::Open,
                 Ok(Connection::Aborted) | Err(_) => Connection::Aborted,
-                Ok(_) if superblock.stays_in_use().await => Connection::Aborted,
+                Ok(_) if superblock.may_stay_in_use().await => Connection::Aborted,
                 Ok(_) => Connection::Unmounted,
             }
         };

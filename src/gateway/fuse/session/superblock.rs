@@ -23,10 +23,13 @@ impl Superblock {
         Superblock { entry, inode }
     }
 
-    /// Returns true if it is known to outlive its connection.
-    pub(super) async fn stays_in_use(&self) -> bool {
+    /// Returns false only if it is known to have ended with its connection, which needs sysfs.
+    pub(super) async fn may_stay_in_use(&self) -> bool {
+        if self.inode.is_none() {
+            return true;
+        }
         for _ in 0..CHECKS_MAX {
-            if self.inode.is_none() || inode_of(&self.entry) != self.inode {
+            if inode_of(&self.entry) != self.inode {
                 return false;
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
