@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// `apply` raises this constant and the package version, and takes effect only if
 /// [`Header::state_machine`] has reached it. The leader raises that through the log once all nodes
 /// support it.
-pub const STATE_MACHINE_VERSION: u32 = 16;
+pub const STATE_MACHINE_VERSION: u32 = 17;
 
 /// The shard's own state. One record, changed by every command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
