@@ -2,16 +2,19 @@
 //! split point search and balancing planner on modelled nodes, shards and entries. Called by `cmd`.
 //!
 //! `cluster` describes the input. `ring`, `tree` and `balance` are the
-//! three models.
+//! three models. `layout` is a separate one: the capacity, repair times and risk of given hardware.
 
 mod balance;
 mod cluster;
+mod layout;
 mod ring;
 mod tree;
 
 pub use cluster::ScaleOptions;
+pub use layout::Layout;
 
-use dfs_core::error::Result;
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::COPIES;
 use dfs_env::Clock;
 use dfs_json::admin::Figure;
 
@@ -21,6 +24,10 @@ use dfs_json::admin::Figure;
 /// # Errors
 /// `usage` for an invalid cluster.
 pub fn run(options: &ScaleOptions, clock: &dyn Clock, done: &mut dyn FnMut(Figure)) -> Result<()> {
+    if options.nodes <= COPIES as u64 {
+        let error = Error::usage("the model of a large cluster needs at least 4 nodes");
+        return Err(error.hint("add --disks to estimate the capacity and the risk of a small one"));
+    }
     ring::run(options, done)?;
     let shards = tree::Splitter::split(options.seed, options.entries, options.shard_entries)?;
     let mut sizes = shards.clone();

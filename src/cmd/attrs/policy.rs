@@ -262,12 +262,12 @@ async fn warn_if_never_coded(client: &Client, dir: &DfsPath) {
     }
 }
 
-fn parse_replicas(text: &str) -> Result<Redundancy> {
+pub(crate) fn parse_replicas(text: &str) -> Result<Redundancy> {
     let count = text.strip_suffix('x').unwrap_or(text).parse();
     Redundancy::replicas(count.map_err(|_| Error::usage("expected a number of copies, such as 2"))?)
 }
 
-fn parse_code(text: &str) -> Result<Redundancy> {
+pub(crate) fn parse_code(text: &str) -> Result<Redundancy> {
     if !text.contains('+') {
         return Err(Error::usage("expected K+M, such as 4+2"));
     }

@@ -73,3 +73,29 @@ impl Figure {
         Figure { what, value, unit }
     }
 }
+
+/// The result of `dfs scale` for a layout of nodes and disks.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct LayoutEstimate {
+    /// The redundancy that chunks of the average size get, such as `3x` or `4+2`.
+    pub redundancy: String,
+    /// The size of all disks.
+    pub raw_bytes: u64,
+    /// The content that they hold at the given fill.
+    pub usable_bytes: u64,
+    pub disk_repair: RepairEstimate,
+    pub node_repair: RepairEstimate,
+    /// The probability that at least one chunk is lost within a year, from 0 to 1.
+    pub yearly_loss_probability: f64,
+    /// What the model assumes and what it leaves out, as sentences for people.
+    pub assumptions: Vec<String>,
+}
+
+/// How the chunks of a failed disk or node regain their redundancy.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct RepairEstimate {
+    /// From the failure until the last chunk is restored.
+    pub time_ms: u64,
+    /// No other disk can take the chunks, so the time includes the wait for new hardware.
+    pub needs_replacement: bool,
+}

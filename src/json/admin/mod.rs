@@ -33,7 +33,7 @@ pub use chunks::{
     UploadJson,
 };
 pub use impact::{DoneJson, DrainJson, DryRunJson, ImpactJson, OkToStopJson};
-pub use measurements::{Figure, Measurement, Percentiles};
+pub use measurements::{Figure, LayoutEstimate, Measurement, Percentiles, RepairEstimate};
 pub use nodes::{
     DoctorJson, FindingJson, ListedNodeJson, MemberJson, StatusWithWorkers, WorkerJson,
 };
