@@ -7,7 +7,7 @@ use dfs_client::{Client, OpIds, QuotaSubject};
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::AUTOMATIC_ID_MIN;
-use dfs_core::types::{DfsPath, Gid, Policy, QuotaChange, ReadLevel};
+use dfs_core::types::{DfsPath, Gid, QuotaChange, ReadLevel};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 
@@ -305,21 +305,8 @@ async fn restore_user(
 
 async fn restore_setting(client: &Client, name: &str, value: &str) -> Result<()> {
     let setting = Setting::named(name)?;
-    if setting.is_policy() {
-        let policy = setting.with_value(Policy::default(), Some(setting.parse(value)?));
-        let root = DfsPath::root();
-        return client
-            .fs()
-            .set_policy(&root, policy, false, &OpIds::Automatic)
-            .await
-            .map(drop);
-    }
-    let request = admin::SetSetting {
-        name: name.to_owned(),
-        value: Some(value.to_owned()),
-        dry_run: false,
-    };
-    client.admin().call(request).await.map(drop)
+    let value = setting.parse(value)?;
+    client.set_setting(setting, Some(value)).await
 }
 
 fn conflict(message: String) -> Error {

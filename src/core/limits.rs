@@ -131,8 +131,11 @@ pub const CHUNK_BYTES_DEFAULT: u64 = 16 * MIB;
 pub const CHUNK_BYTES_MAX: u64 = 64 * MIB;
 /// Replicas of a chunk with the default redundancy, if the cluster has enough nodes.
 pub const COPIES: usize = 3;
-/// Most simultaneous node failures that a cluster tolerates: one copy of each chunk must remain.
-pub const FAILURES_MAX: u32 = COPIES as u32 - 1;
+/// Default of `max_failures`: the most that leaves a copy of each chunk with the default redundancy.
+pub const FAILURES_DEFAULT: u32 = COPIES as u32 - 1;
+/// Most simultaneous node failures that a cluster can be set to tolerate. Each one costs two more
+/// replicas of all metadata.
+pub const FAILURES_MAX: u32 = 3;
 /// Most replicas that a policy may set.
 pub const REPLICAS_MAX: u8 = 5;
 /// Most data fragments of an erasure code.

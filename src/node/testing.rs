@@ -229,7 +229,7 @@ impl Opened {
             offline_after: OFFLINE_AFTER,
             lease_reads: true,
             description: Default::default(),
-            max_failures: dfs_core::limits::FAILURES_MAX,
+            max_failures: dfs_core::limits::FAILURES_DEFAULT,
             limits: WorkLimits {
                 piece_bytes: PIECE_BYTES,
                 ids_per_range: IDS_PER_RANGE,

@@ -79,7 +79,8 @@ pub use admin::load;
 pub use admin::node_labels::NodeLabels;
 pub use admin::quota;
 pub use admin::redundancy::{
-    ChunkLocation, FragmentLocation, RedundancyUsage, StoredChunks, ToleratedFailures,
+    ChunkLocation, FragmentLocation, RedundancyUsage, StoredChunks, ToleranceStatus,
+    ToleratedFailures, WeakPolicies,
 };
 pub use admin::space::{self, ChunkBytes, UsableSpace};
 pub use admin::status::{

@@ -21,7 +21,9 @@ const NEAR_DIAL_TIMEOUT: Duration = NEAR.saturating_mul(3);
 /// If no candidate has responded by then, the order stays as it is.
 const RACE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of candidates in a race: the voters of the largest group.
-const CANDIDATES_MAX: usize = 5;
+const CANDIDATES_MAX: usize = 2 * dfs_core::limits::FAILURES_MAX as usize + 1;
+/// In a cluster of at most this many nodes, most are owners of any chunk, so all of them can race.
+const SMALL_CLUSTER_NODES: usize = 5;
 
 impl ConnectionPool {
     /// Returns whether a round trip takes long enough to be worth avoiding with extra work.
@@ -103,13 +105,16 @@ impl ConnectionPool {
         candidates.take(CANDIDATES_MAX).collect()
     }
 
-    /// Runs `request`, after which a chunk will be transferred. If all nodes of the cluster fit in one
-    /// race, runs that meanwhile, so that the chunk does not wait for it.
+    /// Runs `request`, after which a chunk will be transferred. If the cluster is small, runs a
+    /// race of all nodes meanwhile, so that the chunk does not wait for it.
     pub(crate) async fn racing_during<T>(&self, request: impl Future<Output = T>) -> T {
         let conn = {
             let peers = &self.state.lock().peers;
             let is_small = |conn: &Arc<NodeConnection>| {
-                peers.others(conn.node).nth(CANDIDATES_MAX - 1).is_none()
+                peers
+                    .others(conn.node)
+                    .nth(SMALL_CLUSTER_NODES - 1)
+                    .is_none()
             };
             peers.any_open_conn(None).filter(is_small)
         };

@@ -3,12 +3,19 @@
 use crate::admin::node::show_done;
 use crate::output::config::render_settings;
 use crate::output::error::Outcome;
+use crate::output::text::Escaped;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use dfs_client::admin;
+use dfs_client::{Client, admin};
 use dfs_core::config::cluster::Setting;
 use dfs_core::types::Policy;
 use dfs_json::admin::{SettingRow, SettingsJson};
+use dfs_proto::ToleranceStatus;
+use std::time::Duration;
+
+/// How long a higher tolerance is waited for. That is enough for small shards to get their voters.
+const TOLERANCE_WAIT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const GET_EXAMPLES: &str = "\
 # Show all settings, and where each value comes from
@@ -16,7 +23,9 @@ dfs config get";
 
 const SET_EXAMPLES: &str = "\
 # Wait ten minutes before the data of a stopped node is copied elsewhere
-dfs config set offline_after 10m";
+dfs config set offline_after 10m
+# Survive the loss of any three of at least seven nodes
+dfs config set max_failures 3";
 
 const RM_EXAMPLES: &str = "\
 # Return to each node's own value, or to the default
@@ -115,9 +124,51 @@ async fn change(
         return Ok(());
     }
     client.set_setting(setting, value).await?;
-    let done = match &text {
+    let mut done = match &text {
         Some(text) => format!("{name} is now {text}"),
         None => format!("the cluster no longer sets {name}"),
     };
+    if let (Setting::MaxFailures, Some(failures)) = (setting, value)
+        && failures > setting.default_value()
+    {
+        cx.advise("waiting until all groups have their voters")?;
+        done += &describe_tolerance(&await_tolerance(&client, failures).await, failures);
+    }
     show_done(cx, &done)
+}
+
+/// Waits a while until new content survives this many failures. Returns the last status. The setting
+/// has changed, so an error only means that nothing is known yet.
+async fn await_tolerance(client: &Client, failures: u64) -> ToleranceStatus {
+    let mut last = ToleranceStatus::default();
+    let polling = async {
+        loop {
+            if let Ok(status) = client.admin().status().await {
+                last = status.extensions.get().unwrap_or_default();
+            }
+            if u64::from(last.of_new_content) >= failures {
+                return;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(TOLERANCE_WAIT, polling).await;
+    last
+}
+
+/// Says what survives this many failures, and what does not.
+fn describe_tolerance(status: &ToleranceStatus, failures: u64) -> String {
+    let mut text = if u64::from(status.of_new_content) >= failures {
+        format!("; metadata and new content survive any {failures} node failures")
+    } else {
+        format!(
+            ", but nothing survives {failures} node failures yet; `dfs status` shows the groups that \
+             lack replicas and the nodes that are down"
+        )
+    };
+    text += "\n  note: uploads and copies that are already running may keep their redundancy";
+    for note in &status.weaker {
+        text += &format!("\n  note: {}", Escaped::always(note));
+    }
+    text
 }

@@ -44,7 +44,8 @@ pub struct RateFlag {
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub struct AckFlag {
     /// Copies of each chunk that must be on disk before it counts as stored: one; one more than
-    /// the node failures that the cluster tolerates (quorum), which is 2, or 3 from five nodes on;
+    /// the node failures that the cluster tolerates (quorum), which is 2, or 3 from five nodes on,
+    /// or 4 with max_failures 3;
     /// or all. The remaining copies are written in the background
     #[arg(long, value_name = "one|quorum|all", value_parser = parse_ack, default_value = "quorum")]
     pub ack: Ack,

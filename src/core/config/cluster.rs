@@ -56,7 +56,7 @@ macro_rules! settings {
 
 settings! {
     OfflineAfter: "offline_after", Milliseconds, millis(l::OFFLINE_AFTER);
-    MaxFailures: "max_failures", Count, l::FAILURES_MAX.into();
+    MaxFailures: "max_failures", Count, l::FAILURES_DEFAULT.into();
     SplitEntries: "split_entries", Count, l::SPLIT_ENTRIES_DEFAULT;
     SplitRate: "split_rate", Count, l::SPLIT_RATE_DEFAULT;
     MergeEntries: "merge_entries", Count, l::MERGE_ENTRIES_DEFAULT;
@@ -228,6 +228,14 @@ impl Setting {
     pub fn consequence(self, from: u64, to: u64) -> Option<&'static str> {
         let splits_sooner = to > 0 && (to < from || from == 0);
         Some(match self {
+            Setting::MaxFailures if to > from && to > self.default_value() => {
+                "every shard is copied until seven nodes have it, and new content gets four replicas \
+                 unless a policy says otherwise"
+            }
+            Setting::MaxFailures if to < from && from > self.default_value() => {
+                "every shard drops replicas, fewer failures are tolerated, and if / has four \
+                 replicas, new content gets three again"
+            }
             Setting::MaxFailures if to < from => {
                 "with five or more nodes, every shard drops two replicas and only one failure is \
                  tolerated"
@@ -370,6 +378,10 @@ mod tests {
             assert!(Setting::OfflineAfter.parse(text).is_err(), "{text}");
         }
         assert!(Setting::MaxFailures.parse("0").is_err());
+        assert!(Setting::MaxFailures.parse("4").is_err());
+        assert_eq!(Setting::MaxFailures.parse("3"), Ok(3));
+        let own = crate::config::values::failures("3").unwrap_err();
+        assert!(own.to_string().contains("dfs config set"), "{own}");
         assert!(Setting::SplitEntries.parse("1").is_err());
         assert_eq!(Setting::SplitEntries.parse("0"), Ok(0));
     }

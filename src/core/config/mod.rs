@@ -338,7 +338,7 @@ impl ServerConfig {
             lease_reads: self.lease_reads.unwrap_or(true),
             congestion: self.congestion.unwrap_or_default(),
             lmdb_parser: self.lmdb_parser.unwrap_or(true),
-            max_failures: self.max_failures.unwrap_or(l::FAILURES_MAX),
+            max_failures: self.max_failures.unwrap_or(l::FAILURES_DEFAULT),
             split_entries: self
                 .split_entries
                 .map_or(l::SPLIT_ENTRIES_DEFAULT, u64::from),

@@ -3,7 +3,7 @@
 
 use crate::config::units::{exact_size, parse_duration, parse_size};
 use crate::error::{Error, Result};
-use crate::limits::{FAILURE_DOMAIN_BYTES_MAX, FAILURES_MAX};
+use crate::limits::{FAILURE_DOMAIN_BYTES_MAX, FAILURES_DEFAULT, FAILURES_MAX};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
@@ -188,10 +188,13 @@ pub fn workers(text: &str) -> Result<u32> {
     count.ok_or_else(|| Error::usage(format!("expected 1 to {WORKERS_MAX} threads")))
 }
 
-/// Parses a number of node failures to tolerate.
+/// Parses a node's own number of node failures to tolerate. Only `dfs config set` goes beyond the
+/// default, because it checks the nodes and changes the redundancy of `/`.
 pub fn failures(text: &str) -> Result<u32> {
     match count(text)? {
-        count @ 1..=FAILURES_MAX => Ok(count),
+        count @ 1..=FAILURES_DEFAULT => Ok(count),
+        FAILURES_MAX => Err(Error::usage("a single node cannot ask for three failures")
+            .hint("run `dfs config set max_failures 3` once the cluster has seven nodes")),
         _ => Err(Error::usage(format!("bad number of failures `{text}`")).hint("write 1 or 2")),
     }
 }

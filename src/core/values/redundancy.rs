@@ -22,6 +22,13 @@ impl Redundancy {
     /// Three replicas, or one on each node of a smaller cluster.
     pub const DEFAULT: Redundancy = Redundancy { data: 0, parity: 0 };
 
+    /// Returns what new content gets in a cluster that tolerates this many failures, unless a
+    /// directory's policy says otherwise: three replicas, or one more than the failures.
+    pub fn default_for(failures: usize) -> Redundancy {
+        let parity = failures.clamp(COPIES - 1, PARITY_FRAGMENTS_MAX.into()) as u8;
+        Redundancy { data: 1, parity }.replicated()
+    }
+
     /// Returns whether the numbers are in range, and not a second spelling of three replicas.
     pub fn is_valid(self) -> bool {
         match self.data {

@@ -26,7 +26,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time for the ICMP error of a closed port to arrive.
 const ICMP_WAIT: Duration = Duration::from_millis(20);
 /// Number of peers that are asked: one more than the failures that a cluster tolerates.
-const PEERS_MAX: usize = 3;
+const PEERS_MAX: usize = dfs_core::limits::FAILURES_MAX as usize + 1;
 
 /// The result of one attempt to reach the original.
 enum Finding {

@@ -23,7 +23,7 @@ pub(crate) mod faults;
 pub(crate) mod feature_level;
 pub(crate) mod liveness;
 pub(crate) mod quotas;
-mod redundancies;
+pub(crate) mod redundancies;
 pub(crate) mod reported;
 pub(crate) mod root_leader;
 pub(crate) mod routing;

@@ -6,9 +6,10 @@ use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::topology::domains::{Level, member, ring_members};
 use crate::cluster::topology::exposure::widest_level;
 use crate::cluster::view::ClusterState;
+use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{NodeId, Redundancy};
-use dfs_proto::{NodeState, RedundanciesInUse};
+use dfs_proto::{NodeHeartbeat, NodeState, RedundanciesInUse, WeakPolicies};
 use dfs_root::RootCommand;
 use futures::future::BoxFuture;
 
@@ -19,6 +20,33 @@ impl ClusterState {
     /// Returns the redundancies that stored chunks may have, sorted, starting with the default.
     pub fn redundancies(&self) -> Vec<Redundancy> {
         self.cluster.redundancies()
+    }
+
+    /// Like [`Self::redundancies`], for calculating what failures put at risk. A cluster that
+    /// tolerates more than three replicas do leaves those out, once the heartbeats show that no node
+    /// stores any and no policy asks for them.
+    pub(crate) fn redundancies_at_risk<'h>(
+        &self,
+        heartbeats: impl Iterator<Item = &'h NodeHeartbeat>,
+    ) -> Vec<Redundancy> {
+        let is_rid_of_default = |heartbeat: &NodeHeartbeat| {
+            heartbeat.stored_chunks.get(Redundancy::DEFAULT).fragments == 0
+                && heartbeat.extensions.get() == Some(WeakPolicies::default())
+        };
+        let mut in_use = self.redundancies();
+        if self.tolerance.failures() > Redundancy::DEFAULT.tolerance() && in_use.len() > 1 {
+            let mut heartbeats = heartbeats.peekable();
+            if heartbeats.peek().is_some() && heartbeats.all(is_rid_of_default) {
+                in_use.retain(|it| *it != Redundancy::DEFAULT);
+            }
+        }
+        in_use
+    }
+
+    /// Returns the redundancy that `max_failures` gives `/` in place of none, if it is not the default.
+    pub(crate) fn raised_redundancy(&self) -> Option<Redundancy> {
+        let failures = self.settings.get(Setting::MaxFailures)?;
+        Some(Redundancy::default_for(failures as usize)).filter(|it| *it != Redundancy::DEFAULT)
     }
 
     /// Returns the redundancy in use that needs the most nodes. The default does not count, because
@@ -89,7 +117,7 @@ impl Cluster {
         if self.view().has_storage_policies() {
             return Ok(());
         }
-        self.register_redundancy(Redundancy::DEFAULT, false).await
+        self.register_redundancy(Redundancy::DEFAULT, true).await
     }
 
     /// Checks that a client may store or commit chunks with this redundancy. Without the check, any
@@ -129,7 +157,8 @@ fn ensure_fits(
     redundancy: Redundancy,
     allow_lower_tolerance: bool,
 ) -> Result<()> {
-    if redundancy == Redundancy::DEFAULT {
+    let replicas = Redundancy::default_for(view.tolerance.failures());
+    if redundancy == Redundancy::DEFAULT && (allow_lower_tolerance || redundancy == replicas) {
         return Ok(());
     }
     let ring = view.rings.newest().nodes();
@@ -152,7 +181,7 @@ fn ensure_fits(
     }
     let epoch = dfs_ring::Epoch::first(members.iter().map(member).collect())?;
     let survived = epoch.failures_survived(redundancy);
-    let default = epoch.failures_survived(Redundancy::DEFAULT);
+    let default = epoch.failures_survived(replicas);
     let expected = default.nodes.min(view.tolerance.copies() - 1);
     let why = if survived.nodes < expected {
         let nodes = survived.nodes;
@@ -160,12 +189,37 @@ fn ensure_fits(
     } else if survived.domains == 0 && default.domains > 0 {
         let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
         let level = widest_level(&view.domains, &nodes).unwrap_or(Level::Host);
-        format!("{redundancy} does not survive the loss of a {level}, but three replicas do")
+        format!("{redundancy} does not survive the loss of a {level}, but replicas do")
     } else {
         return Ok(());
     };
     Err(Error::new(Code::Conflict, why)
         .hint("choose more parity fragments or replicas, or add --allow-lower-tolerance"))
+}
+
+/// Returns the state of a cluster for a test. All nodes are online, `max_failures` has this value,
+/// and these redundancies are in use.
+#[cfg(test)]
+pub(crate) fn test_state_tolerating(
+    failures: u64,
+    nodes: Vec<dfs_proto::NodeInfo>,
+    redundancies: &[&str],
+) -> std::sync::Arc<ClusterState> {
+    use crate::cluster::view::{ViewCache, test_state_with};
+    let mut view = test_state_with(nodes, &[], redundancies).cluster.clone();
+    let mut settings = dfs_proto::StoredSettings::default();
+    settings.0.set(Setting::MaxFailures, Some(failures));
+    view.extensions.set(&settings);
+    let online = view.nodes.iter().map(|info| info.node).collect();
+    let views = ViewCache::new(view, "/node".as_ref()).expect("the nodes form a ring");
+    views.apply_heartbeat_response(
+        Default::default(),
+        online,
+        Vec::new(),
+        Default::default(),
+        Default::default(),
+    );
+    views.current()
 }
 
 #[cfg(test)]
@@ -174,7 +228,6 @@ mod tests {
     use crate::cluster::topology::domains::test_nodes;
     use crate::cluster::view::{ViewCache, test_state};
     use dfs_core::types::Epoch;
-    use dfs_proto::NodeHeartbeat;
     use std::path::Path;
 
     #[test]
@@ -199,6 +252,22 @@ mod tests {
         assert!(waits("2+1", 3));
         assert!(waits("3+2", 4));
         assert!(!waits("3x", 3));
+    }
+
+    #[test]
+    fn three_failures_need_four_replicas_or_three_parity_fragments() {
+        let view = test_state_tolerating(3, test_nodes("- - - - - - - - -"), &[]);
+        assert_eq!(view.raised_redundancy(), "4x".parse().ok());
+        for (text, fits) in [("3x", false), ("4+2", false), ("4x", true), ("6+3", true)] {
+            let check = |allow| ensure_fits(&view, text.parse().unwrap(), allow);
+            assert_eq!(
+                (check(false).is_ok(), check(true)),
+                (fits, Ok(())),
+                "{text}"
+            );
+        }
+        let view = test_state_tolerating(2, test_nodes("- - - - - - -"), &[]);
+        assert_eq!(view.raised_redundancy(), None);
     }
 
     #[test]

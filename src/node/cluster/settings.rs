@@ -2,6 +2,7 @@
 //! from the cluster view whenever they need one; only the metadata store is told.
 
 use crate::cluster::component::Cluster;
+use crate::cluster::topology::tolerance::ensure_attainable;
 use dfs_core::config::cluster::{Setting, Values};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::DfsPath;
@@ -42,7 +43,7 @@ impl Cluster {
     /// Sets or removes the cluster's value of a setting. Returns the settings from before.
     ///
     /// # Errors
-    /// `usage` for a wrong name or value.
+    /// `usage` for a wrong name or value; `conflict` if the nodes cannot tolerate that many failures.
     pub(crate) async fn set_setting(
         &self,
         name: &str,
@@ -60,6 +61,10 @@ impl Cluster {
         new.set(setting, value);
         for own in before.nodes.iter().filter_map(|(_, own)| own.as_ref()) {
             new.ensure_consistent(own, setting)?;
+        }
+        if let (Setting::MaxFailures, Some(most)) = (setting, value) {
+            let view = self.view();
+            ensure_attainable(&view.cluster.nodes, &view.domains, most)?;
         }
         if !dry_run {
             let old = StoredSettings(before.cluster.clone());

@@ -1,5 +1,6 @@
 //! Watches the buckets of the shards that this node leads. Narrows the authors of their documents when an
-//! account loses a group, and reports documents that do not work as health checks.
+//! account loses a group, and reports documents that do not work as health checks. In a cluster that
+//! tolerates more failures than the default, the same search finds the policies that survive fewer.
 
 use crate::meta::component::Meta;
 use crate::replica::activity::Visits;
@@ -9,11 +10,13 @@ use crate::storage::GroupView;
 use dfs_access::{DocumentKind, User};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{
-    Ack, DfsPath, Extensions, GroupId, OpSeq, ReadLevel, SessionId, SessionSlot, Uid,
+    Ack, DfsPath, Extensions, GroupId, OpSeq, ReadLevel, Redundancy, SessionId, SessionSlot, Uid,
 };
 use dfs_env::worker::{Errors, Worker};
 use dfs_net::Peer;
-use dfs_proto::{AdminStep, ClientResponse, HealthCheck, Mutation, Op, Severity, UserAccount};
+use dfs_proto::{
+    AdminStep, ClientResponse, HealthCheck, Mutation, Op, Severity, UserAccount, WeakPolicies,
+};
 use dfs_shard::read::{self, BucketState};
 use futures::{StreamExt, stream};
 use std::collections::BTreeMap;
@@ -30,6 +33,8 @@ const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(10);
 const CONCURRENT_CHANGES_MAX: usize = 32;
 /// Checks in one heartbeat.
 const CHECKS_MAX: usize = 16;
+/// Weak policies in one heartbeat.
+const WEAK_POLICIES_MAX: usize = 8;
 
 /// The components that [`BucketWorker`] uses.
 pub(crate) struct BucketMonitor {
@@ -42,13 +47,16 @@ pub(crate) struct BucketMonitor {
 pub(crate) struct BucketWorker {
     visits: Visits,
     known: BTreeMap<GroupId, KnownBuckets>,
+    /// The failures that policies are compared with; `None`: they are not searched.
+    failures: Option<usize>,
 }
 
 /// The result of the last search of a shard.
 #[derive(Default)]
 struct KnownBuckets {
     buckets: Vec<BucketState>,
-    /// The applied index at its start.
+    weak_policies: Vec<(DfsPath, Redundancy)>,
+    /// The applied index at its start; 0: the shard has yet to be searched.
     applied: u64,
     /// The earliest start of the next one.
     not_before: Duration,
@@ -64,11 +72,12 @@ impl Worker for BucketWorker {
 
     async fn work(&mut self, monitor: &Arc<BucketMonitor>, errors: &Errors) {
         let meta = &monitor.meta;
+        self.follow_tolerance(meta);
         let forget = |group: &GroupId| drop(self.known.remove(group));
         let mut results = Vec::new();
         for shard in meta.replicas.due_leaders(&mut self.visits, forget) {
             let known = self.known.entry(shard.id).or_default();
-            results.push(known.refresh(meta, &shard).await);
+            results.push(known.refresh(meta, &shard, self.failures).await);
             if known.applied != shard.raft.applied() {
                 self.visits.again(shard.id);
             }
@@ -89,6 +98,7 @@ impl Worker for BucketWorker {
         }
         checks.truncate(CHECKS_MAX);
         monitor.status.set_bucket_checks(checks);
+        monitor.status.set_weak_policies(self.weak_policies());
         let changes = stream::iter(changes).buffer_unordered(CONCURRENT_CHANGES_MAX);
         results.extend(changes.boxed().collect::<Vec<_>>().await);
         for error in results.into_iter().filter_map(Result::err) {
@@ -99,13 +109,39 @@ impl Worker for BucketWorker {
     }
 }
 
+impl BucketWorker {
+    /// Has all shards searched again if their policies must now survive another number of failures.
+    fn follow_tolerance(&mut self, meta: &Meta) {
+        let failures = Some(meta.cluster.view().tolerance.failures());
+        let failures = failures.filter(|it| *it > Redundancy::DEFAULT.tolerance());
+        if failures != self.failures {
+            self.failures = failures;
+            for (shard, known) in &mut self.known {
+                known.applied = 0;
+                self.visits.again(*shard);
+            }
+        }
+    }
+
+    /// Returns the first weak policies, once all shards have been searched for them.
+    fn weak_policies(&self) -> Option<WeakPolicies> {
+        let shards = || self.known.values();
+        let is_complete = self.failures.is_some() && shards().all(|it| it.applied > 0);
+        let found = shards().flat_map(|it| &it.weak_policies);
+        is_complete.then(|| WeakPolicies(found.take(WEAK_POLICIES_MAX).cloned().collect()))
+    }
+}
+
 impl KnownBuckets {
-    async fn refresh(&mut self, meta: &Meta, shard: &Group) -> Result<()> {
+    async fn refresh(&mut self, meta: &Meta, shard: &Group, failures: Option<usize>) -> Result<()> {
         let applied = shard.raft.applied();
         let began = meta.env.clock.now();
         if applied != self.applied && began >= self.not_before {
-            let search = |view: &GroupView| read::buckets(view);
-            self.buckets = shard.read(ReadLevel::Stale, search).await?;
+            let search = move |view: &GroupView| {
+                let weak = failures.map(|it| read::weak_policies(view, it, WEAK_POLICIES_MAX));
+                Ok((read::buckets(view)?, weak.transpose()?.unwrap_or_default()))
+            };
+            (self.buckets, self.weak_policies) = shard.read(ReadLevel::Stale, search).await?;
             self.applied = applied;
             let pause = SEARCH_TIME_DIVISOR * meta.env.clock.now().saturating_sub(began);
             self.not_before = began + pause.min(SEARCH_PAUSE_MAX);

@@ -68,7 +68,7 @@ impl Meta {
         buckets::admit_bucket_changes(caller, &self.buckets, &mutation.ops)?;
         validate_mutation(&mutation)?;
         if mutation.ops.iter().any(changes_storage) {
-            Box::pin(self.admit_storage_changes(caller, &mutation)).await?;
+            Box::pin(self.admit_storage_changes(caller, &mut mutation)).await?;
         }
         mutation.session = user_scoped_session(caller, mutation.session);
         // Only the leader may set this field.

@@ -2,7 +2,6 @@
 //! zero. Each command first checks that the remaining nodes suffice.
 
 use crate::cluster::liveness::group_name;
-use crate::cluster::topology::tolerance::FIVE_VOTERS;
 use crate::cluster::view::ClusterState;
 use crate::cluster::view::locations::all_locations_known;
 use crate::placement::component::Placement;
@@ -313,17 +312,21 @@ fn describe_unreadable(view: &ClusterState, node: NodeId, unavailable: u64) -> O
     ))
 }
 
-/// Returns an addition to the message for an operator if the cluster tolerates two failures only
-/// with this node; otherwise nothing.
-fn tolerance_warning(view: &ClusterState, node: NodeId) -> &'static str {
+/// Returns an addition to the message for an operator if the cluster tolerates several failures, and
+/// fewer without this node; otherwise nothing.
+fn tolerance_warning(view: &ClusterState, node: NodeId) -> String {
     let mut others = view.cluster.nodes.clone();
     others.retain(|info| info.node != node);
-    let after = view.tolerance_with(&others);
-    if view.tolerance.voters() == FIVE_VOTERS && after.voters() < FIVE_VOTERS {
-        "; until another node joins, the cluster tolerates at most one failure instead of two"
-    } else {
-        ""
-    }
+    let change = match (
+        view.tolerance.failures(),
+        view.tolerance_with(&others).failures(),
+    ) {
+        (2, ..2) => "one failure instead of two",
+        (3, ..2) => "one failure instead of three",
+        (3, 2) => "two failures instead of three",
+        _ => return String::new(),
+    };
+    format!("; until another node joins, the cluster tolerates at most {change}")
 }
 
 /// Checks that other nodes can take over the chunks and replicas of this node.

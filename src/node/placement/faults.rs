@@ -1,7 +1,7 @@
 //! Finds this node's faults, and moves its leaderships to nodes that are better off.
 //! docs/design/cluster/faults.md has the rules. Nothing here may wait for a disk or for the blocking pool.
 
-use crate::cluster::faults::report::{WITNESSES_MAX, describe};
+use crate::cluster::faults::report::describe;
 use crate::placement::component::Placement;
 use crate::placement::leadership::LEADER_TRANSFER_TIMEOUT;
 use crate::replica::activity::Visits;
@@ -137,7 +137,8 @@ impl Placement {
     /// Returns whether the witnesses with working disks are a majority without this node. If not,
     /// the cluster is overloaded or needs this node, and waiting is better than failing requests.
     async fn do_most_disks_work(&self) -> bool {
-        let compared = self.cluster.view().members().count().min(WITNESSES_MAX + 1);
+        let members = self.cluster.view().members().count();
+        let compared = members.min(self.cluster.witnesses_max() + 1);
         let witnesses = self.cluster.ask_faults(self.cluster.witnesses(), &[]).await;
         let reports = witnesses.values().map(|witness| &witness.report);
         let working = reports.filter(|it| !it.has_stalled_disk && !it.has(Fault::DiskHung));

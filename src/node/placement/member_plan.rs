@@ -2,8 +2,8 @@
 //! that. Called by the membership task on the group's leader, which executes one step at a time.
 //!
 //! # Rules
-//! 1. A group has as many voters as the cluster's [`Tolerance`] says. It grows from three to five
-//!    in one change, and only once five nodes can take a voter.
+//! 1. A group has as many voters as the cluster's [`Tolerance`] says. It grows to five or seven
+//!    in one change, and only once that many nodes can take a voter.
 //! 2. Voters are spread evenly over zones, then racks, then hosts. No change makes the group depend
 //!    on one domain where the cluster has three, not even to replace an offline voter: entries
 //!    could then be committed within that domain, and be lost with it.
@@ -25,7 +25,7 @@
 //!    and a new root group leader may not have declared any node offline yet.
 
 use crate::cluster::topology::domains::Domains;
-use crate::cluster::topology::tolerance::{FIVE_VOTERS, THREE_VOTERS, Tolerance};
+use crate::cluster::topology::tolerance::{THREE_VOTERS, Tolerance};
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use dfs_proto::{NodeInfo, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -240,14 +240,16 @@ impl MemberPlanner<'_> {
 
     /// Returns the nodes that should have a voter.
     pub fn wanted_nodes(&self) -> BTreeSet<NodeId> {
-        let mut chosen = self.choose(self.tolerance.voters());
+        let mut count = self.tolerance.voters();
+        let mut chosen = self.choose(count);
         let voters = self.replicas.iter().filter(|member| member.is_voter);
-        let would_grow = chosen.len() > THREE_VOTERS && voters.count() <= THREE_VOTERS;
-        if would_grow
-            && (chosen.len() < FIVE_VOTERS
-                || self.tolerance.depends_on_one_domain(self.domains, &chosen))
+        let voters = voters.count().max(THREE_VOTERS);
+        // A group that cannot grow to the full size yet aims at the next smaller one.
+        while count >= voters + 2
+            && (chosen.len() < count || self.tolerance.depends_on_one_domain(self.domains, &chosen))
         {
-            chosen = self.choose(THREE_VOTERS);
+            count -= 2;
+            chosen = self.choose(count);
         }
         chosen.into_iter().collect()
     }
@@ -354,6 +356,8 @@ mod tests {
         forgotten: BTreeSet<ReplicaId>,
         requested: BTreeSet<NodeId>,
         excluded: BTreeSet<NodeId>,
+        /// The cluster's value of `max_failures`.
+        setting: Option<u64>,
     }
 
     impl TestCluster {
@@ -379,6 +383,7 @@ mod tests {
                 forgotten: BTreeSet::new(),
                 requested: BTreeSet::new(),
                 excluded: BTreeSet::new(),
+                setting: None,
             }
         }
 
@@ -407,7 +412,7 @@ mod tests {
             let domains = Domains::of(&self.nodes);
             query(&MemberPlanner {
                 domains: &domains,
-                tolerance: Tolerance::of(&self.nodes, &domains),
+                tolerance: Tolerance::with_setting(&self.nodes, &domains, self.setting),
                 replicas: &replicas,
                 leader: voter.expect("the group has a leader").id,
                 nodes: &self.nodes,
@@ -498,6 +503,22 @@ mod tests {
         assert_eq!(world.converge(), [1, 2, 3]);
         world.online.insert(NodeId(5));
         assert_eq!(world.converge(), [1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn a_group_grows_to_seven_voters_but_never_to_six() {
+        let mut world = TestCluster::new(&[""; 7]);
+        world.setting = Some(3);
+        world.online.remove(&NodeId(7));
+        assert_eq!(world.converge(), [1, 2, 3, 4, 5]);
+        world.online.insert(NodeId(7));
+        assert_eq!(world.converge(), [1, 2, 3, 4, 5, 6, 7]);
+        (2..=4).for_each(|id| world.take_offline(id));
+        assert_eq!(world.converge(), [1, 2, 3, 4, 5, 6, 7]);
+        world.nodes[1].state = NodeState::Removed;
+        let left = world.converge();
+        assert_eq!(left.len(), 5);
+        assert!([1, 5, 6, 7].iter().all(|id| left.contains(id)), "{left:?}");
     }
 
     #[test]
@@ -837,6 +858,34 @@ mod tests {
             prop_assert!(!tolerance.depends_on_one_domain(&domains, &voters), "{on:?}");
             let distinct: BTreeSet<_> = on.iter().collect();
             prop_assert_eq!(distinct.len(), on.len());
+        }
+
+        /// No step loses the majority, whichever settings follow each other while nodes fail.
+        #[test]
+        fn follows_the_setting_up_and_down(
+            zones in prop::collection::vec(0u8..5, 7..12),
+            steps in prop::collection::vec((1u64..=3, prop::option::of(2u64..8)), 1..6),
+        ) {
+            let names = Vec::from_iter(zones.iter().map(|zone| format!("z{zone}")));
+            let mut world = TestCluster::with_layout(&names.join(" "));
+            let domains = Domains::of(&world.nodes);
+            for (setting, victim) in steps {
+                world.setting = Some(setting);
+                world.converge();
+                let voters = Vec::from_iter(world.replicas.iter().filter(|it| it.is_voter));
+                prop_assert!(voters.len() % 2 == 1, "{voters:?}");
+                let up = voters.iter().filter(|it| world.online.contains(&it.node));
+                let can_lose_one = (up.count() - 1) * 2 > voters.len();
+                if let Some(id) = victim.filter(|_| can_lose_one) {
+                    world.take_offline(id);
+                    world.converge();
+                }
+            }
+            world.online.append(&mut world.offline);
+            let voters = Vec::from_iter(world.converge().into_iter().map(NodeId));
+            let tolerance = Tolerance::with_setting(&world.nodes, &domains, world.setting);
+            prop_assert_eq!(voters.len(), tolerance.voters());
+            prop_assert!(!tolerance.depends_on_one_domain(&domains, &voters), "{voters:?}");
         }
     }
 }

@@ -213,9 +213,11 @@ impl Node {
         };
         self.cluster.root_command(command).await?;
         let reported = self.cluster.advertised_nodes().into_iter();
+        // One of them outlasts the failures that the cluster tolerates.
+        let count = COPIES.max(self.cluster.view().tolerance.copies());
         Ok(AdminResponse::Token {
             token: token.to_string(),
-            addresses: reported.map(|node| node.address).take(3).collect(),
+            addresses: reported.map(|node| node.address).take(count).collect(),
         })
     }
 

@@ -46,6 +46,7 @@ pub(crate) struct Status {
     pub(super) unsplittable: Mutex<Vec<dfs_proto::HealthCheck>>,
     /// The problems of the buckets in the shards that this node leads.
     pub(super) bucket_checks: Mutex<Vec<dfs_proto::HealthCheck>>,
+    pub(super) weak_policies: Mutex<Option<dfs_proto::WeakPolicies>>,
     /// For each shard that this node leads and that has snapshots, schedules or recorded copies.
     pub(super) snapshots: Mutex<BTreeMap<GroupId, SnapshotVitals>>,
     /// The chunks whose files were looked up last, and those files.
@@ -88,6 +89,7 @@ impl Status {
             vitals: Mutex::default(),
             unsplittable: Mutex::default(),
             bucket_checks: Mutex::default(),
+            weak_policies: Mutex::default(),
             snapshots: Mutex::default(),
             lost_files: Mutex::default(),
             metrics: Metrics::default(),

@@ -8,8 +8,8 @@ use crate::status::vitals::lag::Follower;
 use crate::status::vitals::rates::Counters;
 use dfs_core::config::units::human_duration;
 use dfs_core::error::Error;
-use dfs_core::types::{GroupId, NameRange, valid_until};
-use dfs_proto::{DiskStatus, HealthCheck, Severity, Traffic};
+use dfs_core::types::{Extensions, GroupId, NameRange, valid_until};
+use dfs_proto::{DiskStatus, HealthCheck, Severity, Traffic, WeakPolicies};
 use std::time::Duration;
 
 impl Status {
@@ -65,6 +65,20 @@ impl Status {
     /// Sets the problems of the buckets in the shards that this node leads.
     pub(crate) fn set_bucket_checks(&self, checks: Vec<HealthCheck>) {
         *self.bucket_checks.lock() = checks;
+    }
+
+    /// Sets what this node's heartbeats say about weak policies.
+    pub(crate) fn set_weak_policies(&self, found: Option<WeakPolicies>) {
+        *self.weak_policies.lock() = found;
+    }
+
+    /// Returns the optional fields of this node's heartbeat.
+    pub(super) fn heartbeat_extensions(&self) -> Extensions {
+        let mut extensions = Extensions::default();
+        if let Some(found) = &*self.weak_policies.lock() {
+            extensions.set(found);
+        }
+        extensions
     }
 
     /// Returns the message of each problem of this node.

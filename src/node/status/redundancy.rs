@@ -12,7 +12,9 @@ use crate::cluster::topology::tolerance::{Limit, THREE_VOTERS, max_failures};
 use crate::cluster::view::ClusterState;
 use crate::cluster::view::locations::all_locations_known;
 use dfs_core::types::{NodeId, Redundancy};
-use dfs_proto::{GroupLocation, NodeHeartbeat, NodeInfo, NodeState, ToleratedFailures};
+use dfs_proto::{
+    GroupLocation, NodeHeartbeat, NodeInfo, NodeState, ToleratedFailures, WeakPolicies,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -32,6 +34,25 @@ impl Resilience<'_> {
     /// Returns how many more nodes, whichever they are, can fail at once while every group keeps
     /// its majority, every chunk stays readable, and new chunks can be acknowledged.
     pub fn failures_tolerated(&self) -> u32 {
+        let in_use = self.by_redundancy().0;
+        let writing = self.of_writes(in_use.keys().copied());
+        in_use.into_values().fold(writing, u32::min)
+    }
+
+    /// Like [`Self::failures_tolerated`], but for new content with the cluster's default redundancy
+    /// instead of the stored chunks. A higher tolerance counts once all nodes acknowledge for it.
+    pub fn of_new_content(&self) -> u32 {
+        let is_aware = |(_, it): &(u64, &NodeHeartbeat)| it.extensions.contains::<WeakPolicies>();
+        let mut redundancy = Redundancy::DEFAULT;
+        if self.live().values().all(is_aware) {
+            redundancy = Redundancy::default_for(self.view.tolerance.failures());
+        }
+        self.of_writes([redundancy].into_iter())
+    }
+
+    /// Returns how many more nodes can fail while every group keeps its majority, and chunks with
+    /// these redundancies can be acknowledged.
+    fn of_writes(&self, redundancies: impl Iterator<Item = Redundancy>) -> u32 {
         let view = self.view;
         let live = self.live();
         let groups = self.locations.iter();
@@ -39,12 +60,8 @@ impl Resilience<'_> {
         let metadata = metadata.filter(|_| all_locations_known(self.locations.iter()));
         let ring = view.rings.newest().nodes();
         let writable = ring.iter().filter(|node| live.contains_key(node)).count();
-        let mut least = metadata.unwrap_or(0);
-        for (redundancy, stored) in self.by_redundancy().0 {
-            let written = write_tolerance(view.tolerance, redundancy, writable);
-            least = least.min(stored as usize).min(written);
-        }
-        u32::try_from(least).unwrap_or(u32::MAX)
+        let chunks = redundancies.map(|it| write_tolerance(view.tolerance, it, writable));
+        u32::try_from(chunks.fold(metadata.unwrap_or(0), usize::min)).unwrap_or(u32::MAX)
     }
 
     fn live(&self) -> Live<'_> {
@@ -91,7 +108,8 @@ impl Resilience<'_> {
                 stored.saturating_sub(redundancy.needed()) as u32,
             )
         };
-        ToleratedFailures(view.redundancies().into_iter().map(spare).collect())
+        let in_use = view.redundancies_at_risk(live.values().map(|(_, heartbeat)| *heartbeat));
+        ToleratedFailures(in_use.into_iter().map(spare).collect())
     }
 
     /// Returns the reasons why the loss of one zone, rack or host could stop the cluster.
@@ -158,10 +176,11 @@ impl Resilience<'_> {
         let one_failure = "groups have three replicas and tolerate one failure, because";
         match self.view.tolerance.limit() {
             Some(Limit::Setting) => notes.push(format!("{one_failure} `max_failures` is 1")),
-            Some(Limit::Domains(level)) => notes.push(format!(
+            Some(Limit::Domains(level)) if self.view.tolerance.voters() == THREE_VOTERS => notes.push(format!(
                 "{one_failure} three of five would be in one {level}; add a node in another {level}"
             )),
-            None => {}
+            // A check reports why a cluster has five voters instead of seven.
+            Some(Limit::Domains(_)) | None => {}
         }
         let settings: BTreeSet<u32> = max_failures(&self.view.cluster.nodes).collect();
         let overridden = self
@@ -229,10 +248,11 @@ fn format_nodes(nodes: &[NodeId]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::redundancies::test_state_tolerating;
     use crate::cluster::topology::domains::test_nodes;
     use crate::cluster::view::{test_state, test_state_with};
     use dfs_core::types::{GroupId, LogIndex, ReplicaId};
-    use dfs_proto::RepairInfo;
+    use dfs_proto::{RepairInfo, StoredChunks};
     use std::sync::Arc;
 
     /// A cluster whose two groups have the same voters, and whose nodes have just reported that they lack nothing.
@@ -324,6 +344,51 @@ mod tests {
             assert_eq!(world.tolerated(), 2);
             fault(&mut world);
             assert_eq!(world.tolerated(), 1, "fault {number}");
+        }
+    }
+
+    #[test]
+    fn three_failures_are_reported_only_when_voters_nodes_policies_and_chunks_have_them() {
+        const LAYOUT: &str = "- - - - - - - - -";
+        /// A fault, and the failures that everything and that new content then survive.
+        type Case = (fn(&mut World), u32, u32);
+        let cases: [Case; 7] = [
+            (|_| {}, 3, 3),
+            (|world| world.locations[1].voters.truncate(5), 2, 2),
+            (|world| world.heartbeats[0].1 = 6_000, 2, 2),
+            (
+                |world| world.heartbeats[8].2.extensions = Default::default(),
+                2,
+                2,
+            ),
+            (
+                |world| world.heartbeats[8].2.stored_chunks = StoredChunks::only_default(1, 1),
+                2,
+                3,
+            ),
+            (
+                |world| {
+                    let weak = vec![(dfs_core::types::DfsPath::root(), Redundancy::DEFAULT)];
+                    world.heartbeats[0].2.extensions.set(&WeakPolicies(weak));
+                },
+                2,
+                3,
+            ),
+            (
+                |world| world.view = test_state_tolerating(3, test_nodes(LAYOUT), &["4x", "4+2"]),
+                2,
+                3,
+            ),
+        ];
+        for (number, (fault, overall, of_new_content)) in cases.into_iter().enumerate() {
+            let mut world = World::new(LAYOUT, &[1, 2, 3, 4, 5, 6, 7], &[]);
+            world.view = test_state_tolerating(3, test_nodes(LAYOUT), &["6+3"]);
+            for (_, _, heartbeat) in &mut world.heartbeats {
+                heartbeat.extensions.set(&WeakPolicies::default());
+            }
+            fault(&mut world);
+            let found = (world.tolerated(), world.resilience().of_new_content());
+            assert_eq!(found, (overall, of_new_content), "case {number}");
         }
     }
 

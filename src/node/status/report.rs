@@ -4,7 +4,7 @@ use crate::cluster::reported::ReportsByGroup;
 use crate::status::component::{CachedShardStats, HeartbeatState, Status};
 use dfs_core::error::Result;
 use dfs_core::text::Count;
-use dfs_core::types::{Extensions, GroupId, LogIndex, ReplicaId};
+use dfs_core::types::{GroupId, LogIndex, ReplicaId};
 use dfs_proto::{NodeHeartbeat, NodeReport, ReplicaReport};
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -144,7 +144,7 @@ impl Status {
             stored_chunks: self.storage.stored_chunks(),
             unavailable_chunks: self.repair.unavailable_chunks(),
             lost_files: self.reported_lost_files(),
-            extensions: Extensions::default(),
+            extensions: self.heartbeat_extensions(),
         }
     }
 

@@ -283,7 +283,7 @@ impl TestProcess {
             offline_after: Duration::from_secs(30),
             lease_reads: true,
             description: Default::default(),
-            max_failures: dfs_core::limits::FAILURES_MAX,
+            max_failures: dfs_core::limits::FAILURES_DEFAULT,
             limits: WorkLimits::SMALL,
             raft: GroupOptions::small(),
             buckets: dfs_core::config::GatewayConfig::default().buckets(),

@@ -1,6 +1,6 @@
 //! The figures that `dfs status`, `dfs df` and `dfs ring locate` report for each redundancy.
 
-use dfs_core::types::{ChunkHash, NodeId, Redundancy};
+use dfs_core::types::{ChunkHash, DfsPath, Extension, NodeId, Redundancy};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +56,30 @@ impl StoredChunks {
 /// node failures that its completely written chunks survive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ToleratedFailures(pub BTreeMap<Redundancy, u32>);
+
+/// In a heartbeat: some directories, in the shards that the node leads, whose redundancy survives
+/// fewer failures than the cluster. Absent unless the node acknowledges chunks for more than the
+/// default number of failures, and has searched those shards.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WeakPolicies(pub Vec<(DfsPath, Redundancy)>);
+
+impl Extension for WeakPolicies {
+    const TAG: u16 = 164;
+}
+
+/// In an administrator's `ClusterStatus`: how far the cluster is from the tolerance that it is set to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ToleranceStatus {
+    /// The node failures that metadata and new content survive now, unless a policy is weaker.
+    pub of_new_content: u32,
+    /// The policies and the stored chunks that survive fewer than the cluster is set to, each with
+    /// its remedy. These are among the status's notes.
+    pub weaker: Vec<String>,
+}
+
+impl Extension for ToleranceStatus {
+    const TAG: u16 = 165;
+}
 
 /// One chunk of a file, and where its replicas or fragments are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -50,6 +50,7 @@ pub use background::references::{
 };
 pub use background::space::{walk_retained, walk_space};
 pub use background::split_point::{nearest_half, range_by_load, range_by_size, split_point};
+pub use background::weak_policies::weak_policies;
 pub use content::{
     ResolvedContent, has_live_pins, page_at, page_extents, page_index, splits_after, upload,
 };

@@ -201,6 +201,33 @@ fn a_write_drops_the_capabilities_that_it_does_not_set() {
 }
 
 #[test]
+fn weak_policies_are_found_at_any_depth_but_not_in_the_trash() {
+    let mut shard = shard_with(&["/a/b/c/", "/d/"]);
+    shard.user = admin();
+    let set = |shard: &mut TestShard, at: &str, text: &str| {
+        let redundancy = text.parse().ok();
+        shard.op(set_policy(
+            at,
+            Policy {
+                redundancy,
+                ..Policy::default()
+            },
+        ));
+    };
+    let found = |shard: &TestShard| {
+        let weak = read::weak_policies(&shard.keyspace, 3, 8).unwrap();
+        Vec::from_iter(weak.iter().map(|(at, it)| format!("{at} {it}")))
+    };
+    set(&mut shard, "/a/b/c", "4+2");
+    set(&mut shard, "/d", "6+3");
+    assert_eq!(found(&shard), ["/ 3x", "/a/b/c 4+2"]);
+    set(&mut shard, "/", "4x");
+    assert_eq!(found(&shard), ["/a/b/c 4+2"]);
+    shard.op(remove("/a", Removal::Tree));
+    assert_eq!(found(&shard), [""; 0]);
+}
+
+#[test]
 fn each_field_comes_from_the_nearest_directory_that_sets_it() {
     let mut shard = shard_with(&["/a/b/c/", "/a/b/c/f"]);
     let keep_3 = policy(|it| it.keep_versions = Some(3));

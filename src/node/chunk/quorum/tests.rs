@@ -1,6 +1,7 @@
 //! Tests the rules by example, and against a model that tries every loss.
 
 use super::*;
+use crate::cluster::redundancies::test_state_tolerating;
 use crate::cluster::topology::domains::test_nodes;
 use crate::cluster::view::test_state;
 use dfs_core::types::{ChunkHash, Redundancy};
@@ -123,6 +124,22 @@ fn writes_stay_redundant_whichever_tolerated_nodes_fail() {
                 assert!(quorum.is_met(&plan) && plan.len() <= stored_max, "{case}");
                 assert!(survives(&quorum, &plan, &losses), "{case}");
             }
+        }
+    }
+}
+
+#[test]
+fn writes_survive_any_three_losses_whichever_three_nodes_fail() {
+    for (count, redundancy, stored_max) in [(7, "4x", 4), (7, "4+3", 16), (9, "6+3", 18)] {
+        let view = test_state_tolerating(3, test_nodes(&vec!["-"; count].join(" ")), &[]);
+        let losses = subsets(view.rings.newest().nodes(), 3);
+        let quorum = quorum_of(&view, redundancy, Ack::Quorum);
+        assert!(!quorum.is_met_without(&quorum.acting_set[1..], &|_| true));
+        for failed in &losses {
+            let plan = plan_without(&quorum, failed);
+            let case = format!("{redundancy} without {failed:?}: {plan:?}");
+            assert!(quorum.is_met(&plan) && plan.len() <= stored_max, "{case}");
+            assert!(survives(&quorum, &plan, &losses), "{case}");
         }
     }
 }

@@ -2,6 +2,7 @@
 //! for the clients of its gateways.
 
 use crate::cluster::component::Cluster;
+use crate::cluster::topology::tolerance::FIVE_VOTERS;
 use crate::peers::unanswered::DOWN_AFTER;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, NodeId};
@@ -15,8 +16,6 @@ use tokio::time::timeout;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that it gives to the nodes that it pings meanwhile.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
-/// A node compares itself with this many others: with it, as many as the largest group has voters.
-pub(crate) const WITNESSES_MAX: usize = 4;
 
 /// Another node's response to [`Cluster::ask_faults`].
 pub(crate) struct PeerFaults {
@@ -98,6 +97,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns the most witnesses. With this node, they are five, or as many as a group has voters.
+    pub(crate) fn witnesses_max(&self) -> usize {
+        self.view().tolerance.voters().max(FIVE_VOTERS) - 1
+    }
+
     /// Returns the nodes with which this one compares itself: the next members that are not down.
     pub(crate) fn witnesses(&self) -> Vec<NodeId> {
         let view = self.view();
@@ -105,7 +109,7 @@ impl Cluster {
         let mut nodes: Vec<NodeId> = view.members().map(|info| info.node).collect();
         nodes.retain(|node| *node != self.local.id && !down.contains(node));
         nodes.sort_by_key(|node| (*node < self.local.id, *node));
-        nodes.truncate(WITNESSES_MAX);
+        nodes.truncate(self.witnesses_max());
         nodes
     }
 

@@ -10,12 +10,17 @@ use std::collections::BTreeSet;
 
 /// Returns whether an operation needs [`Meta::admit_storage_changes`].
 pub(crate) fn changes_storage(op: &Op) -> bool {
-    matches!(op, Op::SetPolicy { set, .. } if set.sets_storage())
+    matches!(op, Op::SetPolicy { set, .. } if set.sets_storage()) || clears_root_redundancy(op)
+}
+
+fn clears_root_redundancy(op: &Op) -> bool {
+    matches!(op, Op::SetPolicy { path, set, reset: true } if path.depth() == 0 && set.redundancy.is_none())
 }
 
 impl Meta {
     /// Checks that the cluster can store what the request's policies ask for, and registers that with
-    /// the root group.
+    /// the root group. A reset of `/` gets the redundancy that `max_failures` calls for, so that
+    /// neither it nor a rollback or a mirror takes the cluster back to three replicas.
     ///
     /// # Errors
     /// `usage` for an invalid policy. `conflict` if a redundancy needs more nodes or survives fewer
@@ -23,8 +28,22 @@ impl Meta {
     pub(crate) async fn admit_storage_changes(
         &self,
         caller: &Caller,
-        mutation: &Mutation,
+        mutation: &mut Mutation,
     ) -> Result<()> {
+        let raised = || self.cluster.view().raised_redundancy();
+        for op in mutation
+            .ops
+            .iter_mut()
+            .filter(|op| clears_root_redundancy(op))
+        {
+            if let Op::SetPolicy { set, .. } = op
+                && raised().is_some()
+            {
+                // The setting may just have been lowered.
+                self.cluster.catch_up_with_root().await?;
+                set.redundancy = raised();
+            }
+        }
         let mut redundancies = BTreeSet::new();
         let mut sets_compression = false;
         for op in &mutation.ops {

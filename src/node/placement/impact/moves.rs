@@ -45,7 +45,7 @@ pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &TopologyChange) ->
     let (replicas, spare_voters) = replica_moves(survey, change, tolerance);
     let mut gains = BTreeMap::new();
     let mut tolerated = spare_voters;
-    for redundancy in survey.view.redundancies() {
+    for redundancy in survey.redundancies() {
         let shares = if redundancy.is_erasure_coded() {
             let planned = Ring::build(&epoch)?;
             // A removal below the code's width leaves a vacancy, so the other owners stay the same.

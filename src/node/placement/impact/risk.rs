@@ -195,7 +195,7 @@ fn redundancy_shares(survey: &Survey) -> Vec<(Redundancy, f64)> {
         stored.merge(&heartbeat.stored_chunks);
     }
     let chunks = |it: &Redundancy| stored.get(*it).fragments as f64 / it.width() as f64;
-    let in_use = survey.view.redundancies();
+    let in_use = survey.redundancies();
     let total: f64 = in_use.iter().map(chunks).sum();
     let share = |it: &Redundancy| {
         if total > 0.0 {

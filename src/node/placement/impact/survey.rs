@@ -4,7 +4,7 @@ use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::view::{ClusterState, ring_epoch};
 use crate::placement::decommission::no_node;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{NodeId, ReplicaId};
+use dfs_core::types::{NodeId, Redundancy, ReplicaId};
 use dfs_proto::{
     GroupLocation, NodeChange, NodeFacts, NodeHeartbeat, NodeInfo, NodeSelection, NodeState, Reach,
     ReplicaReport,
@@ -49,6 +49,11 @@ impl Survey {
     pub fn last_known(&self, node: NodeId) -> Option<&NodeHeartbeat> {
         let heard = || self.heard.iter().find(|(from, ..)| *from == node);
         (self.live.get(&node)).or_else(|| heard().map(|(_, _, heartbeat)| heartbeat))
+    }
+
+    /// Returns the redundancies of the chunks that are stored, or may be written next.
+    pub fn redundancies(&self) -> Vec<Redundancy> {
+        self.view.redundancies_at_risk(self.live.values())
     }
 
     /// Returns whether a node has failed to write and sync a file in its data directory.

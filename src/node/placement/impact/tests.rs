@@ -1,17 +1,19 @@
 //! Tests the impact calculation on described clusters.
 
+use crate::cluster::redundancies::test_state_tolerating;
 use crate::cluster::topology::domains::test_nodes;
 use crate::cluster::topology::exposure::sample_chunks;
-use crate::cluster::view::{test_state, test_state_with};
+use crate::cluster::view::{ClusterState, test_state, test_state_with};
 use crate::placement::impact::survey::{Survey, TopologyChange};
 use crate::placement::impact::{moves, risk};
 use dfs_core::error::Error;
 use dfs_core::types::{Extensions, GroupId, LogIndex, NodeId, Redundancy, ReplicaId, WallTime};
 use dfs_proto::{
     GroupLocation, MachineFacts, Moves, NodeChange, NodeFacts, NodeHeartbeat, NodeSelection, Reach,
-    RepairInfo, ReplicaReport, Risk, StoredChunks,
+    RepairInfo, ReplicaReport, Risk, StoredChunks, WeakPolicies,
 };
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 const STORED_BYTES: u64 = 1_000_000;
@@ -59,7 +61,10 @@ fn heartbeat(node: NodeId) -> NodeHeartbeat {
 
 /// Returns a healthy cluster with a node in each of these zones. The first nodes are the voters.
 fn healthy(zones: &str) -> Survey {
-    let view = test_state(test_nodes(zones), &[]);
+    healthy_with(test_state(test_nodes(zones), &[]))
+}
+
+fn healthy_with(view: Arc<ClusterState>) -> Survey {
     let ids = 1..=view.tolerance.voters() as u64;
     let location = |group| GroupLocation {
         group,
@@ -114,6 +119,22 @@ fn one_of_three_nodes_and_two_of_five_can_stop_but_no_more() {
     assert!(without(&five, &[1, 2]).reasons.is_empty());
     let share = without(&five, &[1, 2, 3]).no_copy_ppm;
     assert!((80_000..120_000).contains(&share), "{share}");
+}
+
+#[test]
+fn three_of_nine_nodes_can_stop_once_no_chunk_has_three_replicas() {
+    let nodes = test_nodes("- - - - - - - - -");
+    let mut nine = healthy_with(test_state_tolerating(3, nodes, &["6+3"]));
+    for heartbeat in nine.live.values_mut() {
+        heartbeat.extensions.set(&WeakPolicies::default());
+    }
+    assert!(says(&without(&nine, &[2, 3, 4]), "would have no copy"));
+    for heartbeat in nine.live.values_mut() {
+        heartbeat.stored_chunks = StoredChunks::default();
+    }
+    assert_eq!(without(&nine, &[]).failures_tolerated, 3);
+    assert_eq!(without(&nine, &[2, 3, 4]).reasons, [""; 0]);
+    assert!(says(&without(&nine, &[2, 3, 4, 5]), "3 of 7 voters"));
 }
 
 #[test]

@@ -2,11 +2,11 @@
 
 use crate::status::health::checks::{Facts, critical, merge, warning};
 use crate::status::health::links::Links;
-use crate::status::health::{copies, groups, nodes};
+use crate::status::health::{copies, groups, nodes, tolerance};
 use crate::status::redundancy::Resilience;
 use dfs_core::types::Extensions;
 use dfs_proto::ca::{CaState, Step};
-use dfs_proto::{ClusterStatus, HealthCheck};
+use dfs_proto::{ClusterStatus, HealthCheck, ToleranceStatus};
 use std::borrow::Cow;
 
 pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
@@ -55,6 +55,12 @@ pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
     for what in resilience.warnings() {
         checks.push(warning("failure_domain", "", what, ""));
     }
+    checks.extend(tolerance::check(facts));
+    let mut extensions = Extensions::default();
+    extensions.set(&ToleranceStatus {
+        of_new_content: resilience.of_new_content(),
+        weaker: tolerance::describe_weaker(facts),
+    });
     ClusterStatus {
         cluster: facts.cluster,
         node: facts.node,
@@ -67,7 +73,7 @@ pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
         lost_files,
         tolerated_by_redundancy: resilience.by_redundancy(),
         next_group: None,
-        extensions: Extensions::default(),
+        extensions,
     }
 }
 

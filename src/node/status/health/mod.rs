@@ -3,6 +3,7 @@
 //!
 //! - `checks`: the list of checks, and the facts that they are raised from.
 //! - `nodes`, `links`, `groups`, `copies`: the checks of nodes, links, Raft groups and chunks.
+//! - `tolerance`: what survives fewer failures than the cluster is set to.
 //! - `evaluate`: puts them together.
 //! - `paging`: keeps the status of very many groups within a frame.
 
@@ -15,6 +16,7 @@ mod nodes;
 mod paging;
 #[cfg(test)]
 mod tests;
+mod tolerance;
 
 use crate::caller::Caller;
 use crate::status::component::Status;
@@ -22,7 +24,9 @@ use crate::status::health::checks::Facts;
 use crate::status::observe::Observed;
 use dfs_core::error::Result;
 use dfs_core::types::GroupId;
-use dfs_proto::{ClusterStatus, GroupInfo, HealthCheck, LocationCursor, ToleratedFailures};
+use dfs_proto::{
+    ClusterStatus, GroupInfo, HealthCheck, LocationCursor, ToleranceStatus, ToleratedFailures,
+};
 
 /// Changes whenever the health may have, and costs nothing for each group.
 #[derive(PartialEq, Eq)]
@@ -76,7 +80,10 @@ impl Status {
     /// Like [`Self::cluster_status`], without what the caller may not learn or a frame cannot hold.
     pub(crate) async fn cluster_status_for(&self, caller: &Caller) -> Result<ClusterStatus> {
         let mut status = self.cluster_status().await?;
-        if !caller.admin {
+        if caller.admin {
+            let tolerance: ToleranceStatus = status.extensions.get().unwrap_or_default();
+            status.notes.extend(tolerance.weaker);
+        } else {
             redact(&mut status);
         }
         paging::cut_checks(&mut status.checks);
@@ -90,6 +97,7 @@ impl Status {
 fn redact(status: &mut ClusterStatus) {
     status.groups.clear();
     status.lost_files.clear();
+    status.extensions.take::<ToleranceStatus>();
     for disk in status.nodes.iter_mut().flat_map(|node| &mut node.disks) {
         disk.path.clear();
     }

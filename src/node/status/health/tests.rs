@@ -1,15 +1,16 @@
 //! Tests of the health checks, on a made-up cluster.
 
 use crate::cluster::liveness::unknown_location;
+use crate::cluster::redundancies::test_state_tolerating;
 use crate::cluster::topology::domains::test_nodes;
 use crate::cluster::view::test_state_with;
 use crate::status::health::checks::Facts;
 use crate::status::health::evaluate::evaluate;
 use crate::status::observe::Observed;
-use dfs_core::types::{ClusterId, FileVersion, GroupId, NodeId, ReplicaId};
+use dfs_core::types::{ClusterId, DfsPath, FileVersion, GroupId, NodeId, ReplicaId};
 use dfs_proto::{
     ClusterStatus, GroupLocation, Health, LostFile, LostFiles, NodeHeartbeat, NodeInfo, NodeState,
-    RepairInfo, StoredChunks, VersionState,
+    RepairInfo, StoredChunks, ToleranceStatus, VersionState, WeakPolicies,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -112,6 +113,33 @@ fn a_cluster_that_lacks_nothing_is_green() {
     assert_eq!(status.failures_tolerated, 1);
     assert_eq!(status.ring.counted_ms_ago, Some(5));
     assert_eq!(status.nodes[0].leaders, 2);
+}
+
+#[test]
+fn whatever_survives_fewer_than_three_failures_is_named() {
+    let mut world = World::new();
+    let weak = vec![(DfsPath::parse("/cold").unwrap(), "4+2".parse().unwrap())];
+    world.heartbeat(1).extensions.set(&WeakPolicies(weak));
+    world.heartbeat(2).stored_chunks = StoredChunks::only_default(1, 1 << 30);
+    world.heartbeat(3).stored_chunks = StoredChunks::only_default(1, 1 << 30);
+    let status_of = |layout| {
+        evaluate(&Facts {
+            cluster: ClusterId([1; 16]),
+            node: NodeId(1),
+            view: &test_state_tolerating(3, test_nodes(layout), &["4x", "4+2"]),
+            observed: &world.observed,
+            is_recovering: false,
+            offline_after: Duration::from_secs(30),
+        })
+    };
+    let seven = status_of("- - - - - - -");
+    let ToleranceStatus { weaker, .. } = seven.extensions.get().unwrap();
+    assert!(weaker[0].contains("/cold (4+2)"), "{weaker:?}");
+    assert!(weaker[1].contains("3x (2.0GiB on disk)"), "{weaker:?}");
+    assert!(weaker[1].contains("dfs policy apply /"), "{weaker:?}");
+    let has_few_nodes = |it: ClusterStatus| it.checks.iter().any(|it| it.code == "few_nodes");
+    assert!(!has_few_nodes(seven));
+    assert!(has_few_nodes(status_of("- - - - - -")));
 }
 
 #[test]

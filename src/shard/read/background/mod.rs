@@ -5,6 +5,7 @@
 //! - `references`: the chunks that the shard refers to.
 //! - `space`: what holds the content of the shard.
 //! - `split_point`: chooses where to split a large shard.
+//! - `weak_policies`: the directories whose redundancy survives too few failures.
 
 pub(super) mod buckets;
 pub(super) mod changes;
@@ -12,3 +13,4 @@ pub(super) mod due;
 pub(super) mod references;
 pub(super) mod space;
 pub(super) mod split_point;
+pub(super) mod weak_policies;

@@ -9,7 +9,7 @@ import { Badge, Card, IconButton, Loaded, Prose, Table } from "../parts/widgets.
 
 const NOTES = {
   offline_after: "how long a node may be away before its data is copied elsewhere",
-  max_failures: "the node failures to tolerate; 2 needs five nodes",
+  max_failures: "the node failures to tolerate; 2 needs five nodes, 3 needs seven",
   split_entries: "a shard with this many entries is split; 0: never",
   split_rate: "a shard with this many requests a second is split; 0: never",
   merge_entries: "an idle shard with up to this many entries is merged",
