@@ -19,4 +19,5 @@ mod full_disks;
 mod full_links;
 mod lost_chunks;
 mod lost_quorum;
+mod triple_loss;
 mod wrong_clocks;

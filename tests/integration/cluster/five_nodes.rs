@@ -1,4 +1,4 @@
-//! Tests of a cluster of five nodes, any two of which may fail.
+//! Tests of a cluster of five nodes, any two of which may fail, and of the setting `max_failures`.
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN, free_address};
 use crate::support::{bytes, until};
@@ -78,10 +78,66 @@ fn max_failures_applies_once_all_nodes_have_it() {
     let index = cluster.add("n5", &free_address(), &[("DFS_MAX_FAILURES", "2")]);
     cluster.first_start(index);
     until_voters(&cluster, 5);
+
+    let error = cluster
+        .dfs(&["config", "set", "max_failures", "3"])
+        .fails(4);
+    assert!(error.contains("needs 7 nodes"), "{error}");
+    assert!(redundancy_of_root(&cluster)["from"].is_null());
+    let setting = cluster.dfs(&["config", "get", "max_failures"]).ok();
+    assert!(!setting.contains("cluster"), "{setting}");
+}
+
+fn redundancy_of_root(cluster: &Cluster) -> Value {
+    cluster.dfs(&["--json", "policy", "get", "/"]).json()["policy"]["redundancy"].clone()
 }
 
 mod slow {
     use super::*;
+
+    #[test]
+    fn seven_nodes_go_to_three_failures_and_back() {
+        let mut cluster = Cluster::start_with(7, &SETTINGS);
+        let dfs = |cluster: &Cluster, line: &str| cluster.dfs(&Vec::from_iter(line.split(' ')));
+        let stored_as = |cluster: &Cluster, path: &str| {
+            dfs(cluster, &format!("--json ring locate {path}")).json()[0]["redundancy"].clone()
+        };
+        put_tree(&cluster, "old", 0);
+        dfs(&cluster, "mkdir /scratch").ok();
+        dfs(&cluster, "policy set /scratch --replicas 3").ok();
+
+        let done = dfs(&cluster, "config set max_failures 3").ok();
+        let is_named = |text: &str| text.contains("/scratch (3x)") && text.contains("policy apply");
+        assert!(is_named(&done) || done.contains("failures yet"), "{done}");
+        until_voters(&cluster, 7);
+        until(HEALTHY_WITHIN, "the status names what is weaker", || {
+            is_named(&status_or_null(&cluster)["notes"].to_string())
+        });
+        until_tolerates(&cluster, 2);
+        dfs(&cluster, "policy set /old --ec 4+2").fails(4);
+        dfs(&cluster, "policy set / --reset").ok();
+        assert_eq!(redundancy_of_root(&cluster)["value"], "4x");
+
+        put_tree(&cluster, "new", 100);
+        dfs(&cluster, "cp -q -r /old /copy").ok();
+        dfs(&cluster, "policy apply /old").ok();
+        for tree in ["/old", "/new", "/copy"] {
+            for file in ["embedded1", "large"] {
+                assert_eq!(stored_as(&cluster, &format!("{tree}/{file}")), "4x");
+            }
+        }
+        (0..3).for_each(|index| cluster.kill(index));
+        for (local, remote) in [("old", "/old"), ("old", "/copy"), ("new", "/new")] {
+            cluster.assert_same_tree(3, local, remote);
+        }
+        cluster.run_all(&[0, 1, 2]);
+
+        dfs(&cluster, "config rm max_failures").ok();
+        assert!(redundancy_of_root(&cluster)["from"].is_null());
+        until_voters(&cluster, 5);
+        put_tree(&cluster, "last", 200);
+        assert_eq!(stored_as(&cluster, "/last/large"), "3x");
+    }
 
     #[test]
     fn each_of_the_ten_pairs_may_be_lost() {

@@ -50,7 +50,8 @@ fn put_and_read(dir: &Path, address: &str, number: u64) {
         command_result(output.unwrap()).ok();
     };
     let name = format!("tree/load{number}");
-    std::fs::write(dir.join(&name), bytes(number, 2 * MIB + 7)).unwrap();
+    let len = (2 + number as usize % 2) * MIB + 7;
+    std::fs::write(dir.join(&name), bytes(number, len)).unwrap();
     dfs(&["put", &name, &format!("/coded/{name}")]);
     let earlier = format!("tree/load{}", number / 2);
     dfs(&["get", "-f", &format!("/coded/{earlier}"), "read"]);
@@ -60,7 +61,8 @@ fn put_and_read(dir: &Path, address: &str, number: u64) {
 /// Kills and erases nodes while a client writes and reads.
 fn erase_under_load(cluster: &mut Cluster, victims: &[usize]) {
     let dir = cluster.dir.clone();
-    let address = cluster.members[0].address.clone();
+    let survivor = (0..).find(|index| !victims.contains(index)).unwrap();
+    let address = cluster.members[survivor].address.clone();
     let stop = AtomicBool::new(false);
     let done = AtomicU64::new(0);
     std::thread::scope(|scope| {
@@ -78,8 +80,8 @@ fn erase_under_load(cluster: &mut Cluster, victims: &[usize]) {
             });
         };
         wait_for_load();
+        victims.iter().for_each(|index| cluster.kill(*index));
         for index in victims {
-            cluster.kill(*index);
             std::fs::remove_dir_all(&cluster.members[*index].data).unwrap();
         }
         wait_for_load();
@@ -152,11 +154,56 @@ mod slow {
     fn four_plus_two_on_seven_nodes_survives_two_erased_nodes() {
         let mut cluster = coded_cluster(7, "4+2");
         write_boundary_files(&cluster, 4);
+        write_real_files(&cluster);
+        survive_erasure(&mut cluster, &[1, 2]);
+    }
+
+    /// Adds the sources and the binary of dfs to the local tree.
+    fn write_real_files(cluster: &Cluster) {
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
         copy_dir(&sources, &cluster.path("tree/src"));
         let binary = std::fs::read(program()).unwrap();
         cluster.write("tree/dfs", &binary[..binary.len().min(40 * MIB)]);
-        survive_erasure(&mut cluster, &[1, 2]);
+    }
+
+    /// Returns three nodes that have a voter of every group, starting with the leaders.
+    fn three_voters(cluster: &Cluster) -> Vec<usize> {
+        let status = cluster.status();
+        let shards = status["shards"].as_array().unwrap();
+        let id = |index: usize| serde_json::Value::from(cluster.members[index].id);
+        let votes_everywhere = |index: &usize| {
+            let mut voters = shards.iter().map(|it| it["replicas"].as_array().unwrap());
+            voters.all(|nodes| nodes.contains(&id(*index)))
+        };
+        let mut nodes = Vec::from_iter((0..cluster.members.len()).filter(votes_everywhere));
+        nodes.sort_by_key(|index| shards.iter().all(|it| it["leader"] != id(*index)));
+        nodes[..3].to_vec()
+    }
+
+    #[test]
+    fn six_plus_three_on_nine_nodes_survives_three_erased_at_once() {
+        let mut cluster = coded_cluster(9, "6+3");
+        cluster.dfs(&["config", "set", "max_failures", "3"]).ok();
+        write_boundary_files(&cluster, 6);
+        write_real_files(&cluster);
+        cluster.dfs(&["put", "-qr", "tree", "/coded/tree"]).ok();
+        until(REBUILT_WITHIN, "three failures are tolerated", || {
+            let status = cluster.dfs(&["--json", "status"]);
+            status.status == 0 && status.json()["failures_tolerated"] == 3
+        });
+        let victims = three_voters(&cluster);
+        erase_under_load(&mut cluster, &victims);
+
+        // The local tree now includes every file of the load that was acknowledged.
+        let survivor = (0..9).rfind(|index| !victims.contains(index)).unwrap();
+        cluster.assert_same_tree(survivor, "tree", "/coded/tree");
+        for len in [100, 100_000, 4 * MIB] {
+            cluster.write(&format!("after/{len}"), &bytes(len as u64, len));
+        }
+        for remote in ["/after", "/coded/after"] {
+            cluster.dfs(&["put", "-qr", "after", remote]).ok();
+            cluster.assert_same_tree(survivor, "after", remote);
+        }
     }
 
     #[test]
