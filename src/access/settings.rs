@@ -45,6 +45,7 @@ impl DirSettings {
             || self.policy.ceilings != new.policy.ceilings
             // It restricts which nodes may stop or leave, so it concerns the whole cluster.
             || self.policy.redundancy != new.policy.redundancy
+            || self.policy.coding != new.policy.coding
             || self.admin_fields.0 & PolicyFields::that_differ(&self.policy, &new.policy).0 != 0
             || [DocumentKind::Policy, PublicAccessBlock, Lifecycle].into_iter().any(replaces)
     }
@@ -115,7 +116,7 @@ impl PolicyFields {
             one.inline_bytes != other.inline_bytes,
             one.upload_ttl_ms != other.upload_ttl_ms,
             one.overwrite != other.overwrite,
-            one.redundancy != other.redundancy,
+            (one.redundancy, one.coding) != (other.redundancy, other.coding),
             one.compression != other.compression,
             one.versioning != other.versioning,
         ];

@@ -142,8 +142,16 @@ pub const REPLICAS_MAX: u8 = 5;
 pub const DATA_FRAGMENTS_MAX: u8 = 14;
 /// Most parity fragments of an erasure code. Its small chunks get one replica more than this.
 pub const PARITY_FRAGMENTS_MAX: u8 = REPLICAS_MAX - 1;
-/// A chunk is replicated if its fragments would be smaller, since each costs a request and a seek.
-pub const FRAGMENT_BYTES_MIN: u64 = 512 * KIB;
+/// A chunk is replicated if its fragments would be smaller, because it is cut only between groups.
+pub const FRAGMENT_BYTES_MIN: u64 = GROUP_BYTES;
+/// A writer that chooses the size of its chunks aims at fragments of at least this size. Uneven ones
+/// then add at most an eighth to the parity.
+pub const FRAGMENT_BYTES_PREFERRED: u64 = 8 * GROUP_BYTES;
+/// Highest size from which a policy may have chunks erasure coded. Short chunks are joined up to it.
+pub const CODED_BYTES_MIN_MAX: u64 = CHUNK_BYTES_DEFAULT;
+/// Default for the bytes of cold files that one node converts in a second: a third of what one hard
+/// disk delivers.
+pub const CONVERSION_RATE_DEFAULT: u64 = 64 * MIB;
 /// Smallest chunk size that a policy may set. Below it the references would outweigh the data.
 pub const CHUNK_BYTES_MIN: u64 = 4 * KIB;
 /// The unit in which a node verifies part of a chunk: it stores a chaining value for each such group.

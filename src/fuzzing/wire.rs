@@ -352,14 +352,13 @@ fn namespace_responses() -> Vec<ClientResponse> {
         dir: Inode::ROOT,
         origin: ORIGIN,
         redundancy: Redundancy::DEFAULT,
+        coded_bytes_min: 0,
         compression: Compression::Off,
         chunk_bytes: 1 << 24,
     };
+    let output = |etag| OpOutput { etag, effect };
     let results = vec![
-        Ok(OpOutput {
-            etag: etag(3),
-            effect,
-        }),
+        Ok(output(etag(3))),
         Err(Reason::NoSuchAncestor { depth: 1 }.into()),
     ];
     let bare = EntryInfo::Bare {

@@ -1,6 +1,6 @@
 //! Pure: the policy of a directory in a listing.
 
-use dfs_core::types::{Ceilings, Compression, OverwriteRule, Policy, Redundancy};
+use dfs_core::types::{Ceilings, Coding, Compression, OverwriteRule, Policy, Redundancy};
 use serde::{Deserialize, Serialize};
 
 /// The storage policy. It is a type of its own, because these names are part of the format.
@@ -17,6 +17,10 @@ pub struct BackupPolicy {
     /// The numbers of data and parity fragments, as in [`Redundancy`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     redundancy: Option<[u8; 2]>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ec_bytes_min: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ec_after_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     compress: Option<bool>,
 }
@@ -35,6 +39,8 @@ impl From<Policy> for BackupPolicy {
                 .overwrite
                 .map(|rule| rule == OverwriteRule::Conditional),
             redundancy: policy.redundancy.map(|it| [it.data, it.parity]),
+            ec_bytes_min: policy.coding.bytes_min,
+            ec_after_ms: policy.coding.after_ms,
             compress: policy.compression.map(|it| it == Compression::Zstd),
         }
     }
@@ -58,6 +64,10 @@ impl From<BackupPolicy> for Policy {
             redundancy: policy
                 .redundancy
                 .map(|[data, parity]| Redundancy { data, parity }),
+            coding: Coding {
+                bytes_min: policy.ec_bytes_min,
+                after_ms: policy.ec_after_ms,
+            },
             compression: policy.compress.map(|compress| {
                 if compress {
                     Compression::Zstd
@@ -69,5 +79,20 @@ impl From<BackupPolicy> for Policy {
             versioning: None,
             ceilings: Ceilings::NONE,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_coding_is_kept_and_may_be_absent() {
+        let decode = |json| Policy::from(serde_json::from_str::<BackupPolicy>(json).unwrap());
+        assert_eq!(decode(r#"{"redundancy":[4,2]}"#).coding, Coding::AT_ONCE);
+        let policy = decode(r#"{"redundancy":[4,2],"ec_bytes_min":1048576,"ec_after_ms":7}"#);
+        assert_eq!(policy.coding.bytes_min, Some(1 << 20));
+        assert_eq!(policy.coding.after_ms, Some(7));
+        assert_eq!(Policy::from(BackupPolicy::from(policy)), policy);
     }
 }

@@ -4,7 +4,7 @@
 use crate::client::Fs;
 use crate::rpc::call::Destination;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, FileId, ReadLevel, Redundancy};
+use dfs_core::types::{DfsPath, FileId, Policy, ReadLevel, Redundancy};
 use dfs_proto::call::client as call;
 use dfs_proto::space::Detail;
 use dfs_proto::{Located, UsableSpace};
@@ -45,11 +45,8 @@ impl Fs<'_> {
         // The default is always in use, so a single entry needs no lookup.
         if in_use.len() != 1 {
             let policies = self.policies(dir, ReadLevel::Stale).await?;
-            let nearest = policies
-                .iter()
-                .rev()
-                .find_map(|(_, policy)| policy.redundancy);
-            redundancy = nearest.unwrap_or_default();
+            let policy = Policy::inherited(policies.into_iter().map(|(_, own)| own));
+            redundancy = policy.settings().redundancy;
         }
         if let Some(usable) = in_use.get(&redundancy).copied().or(report.usable) {
             return Ok(Capacity {

@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn small_chunks_get_replicas_with_the_same_tolerance() {
-        for (code, smallest, replicas) in [("2+1", 1 << 20, "2x"), ("4+2", 2 << 20, "3x")] {
+        for (code, smallest, replicas) in [("2+1", 128 << 10, "2x"), ("4+2", 256 << 10, "3x")] {
             let code: Redundancy = code.parse().unwrap();
             assert_eq!(code.for_chunk(smallest), code);
             assert_eq!(code.for_chunk(smallest - 1), replicas.parse().unwrap());

@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn data_fragments_cover_the_chunk_and_differ_by_at_most_one_group() {
         for data in 1..=14 {
-            let groups = 8 * u32::from(data)..=10 * u32::from(data);
+            let groups = u32::from(data) + 1..=10 * u32::from(data);
             for len in groups.flat_map(|count| count * GROUP - 1..=count * GROUP + 1) {
                 let layout = FragmentLayout::new(Redundancy { data, parity: 1 }, len);
                 let longest = layout.fragment_len(0);
@@ -150,6 +150,21 @@ mod tests {
                 assert_eq!(layout.data_range(data), None);
                 assert_eq!(layout.fragment_len(data), longest);
                 assert_eq!(layout.raw_bytes(), u64::from(len + longest));
+            }
+        }
+    }
+
+    #[test]
+    fn a_coded_chunk_has_no_empty_fragment_and_takes_less_space_than_its_replicas() {
+        for (data, parity) in (2..=14).flat_map(|data| (1..=4).map(move |parity| (data, parity))) {
+            let code = Redundancy { data, parity };
+            let smallest = code.coded_bytes_min();
+            let ends = (smallest..=3 * smallest).step_by(GROUP as usize);
+            for len in ends.flat_map(|end| [end, end + 1]) {
+                let layout = FragmentLayout::new(code, len);
+                assert!(layout.fragment_len(data - 1) > 0, "{code}: {len}");
+                let replicas = FragmentLayout::new(code.replicated(), len);
+                assert!(layout.raw_bytes() < replicas.raw_bytes(), "{code}: {len}");
             }
         }
     }

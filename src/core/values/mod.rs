@@ -50,7 +50,7 @@ pub use ids::{
 };
 pub use key_action::KeyAction;
 pub use levels::{Ack, ReadLevel, ShardIndex};
-pub use policy::{Ceilings, Compression, OverwriteRule, Policy, Settings};
+pub use policy::{Ceilings, Coding, ColdPolicy, Compression, OverwriteRule, Policy, Settings};
 pub use policy_action::PolicyAction;
 pub use quota::{
     Quota, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, QuotaUnit, Usage, UsageParts,

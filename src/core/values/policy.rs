@@ -19,6 +19,8 @@ pub struct Policy {
     pub overwrite: Option<OverwriteRule>,
     /// Only an administrator may change it.
     pub redundancy: Option<Redundancy>,
+    /// It belongs to `redundancy`, and is set, inherited and removed with it.
+    pub coding: Coding,
     pub compression: Option<Compression>,
     /// It is never unset, and is inherited by [its own rule](Versioning::inherited).
     pub versioning: Option<Versioning>,
@@ -39,6 +41,7 @@ impl Policy {
             upload_ttl_ms: self.upload_ttl_ms.or(parent.upload_ttl_ms),
             overwrite: self.overwrite.or(parent.overwrite),
             redundancy: self.redundancy.or(parent.redundancy),
+            coding: self.redundancy.map_or(parent.coding, |_| self.coding),
             compression: self.compression.or(parent.compression),
             versioning: Versioning::inherited(self.versioning, parent.versioning),
             ceilings: self.ceilings.and(parent.ceilings),
@@ -52,7 +55,8 @@ impl Policy {
             && (limits::CHUNK_BYTES_MIN..=limits::CHUNK_BYTES_MAX).contains(&settings.chunk_bytes)
             && settings.inline_bytes <= limits::INLINE_BYTES_MAX
             && settings.upload_ttl_ms > 0
-            && settings.redundancy.is_valid()
+            && self.redundancy.is_none_or(Redundancy::is_valid)
+            && self.coding.is_valid_for(self.redundancy)
             && settings
                 .default_retention()
                 .is_none_or(DefaultRetention::is_valid)
@@ -72,6 +76,16 @@ impl Policy {
         self.redundancy.is_some() || self.compression.is_some()
     }
 
+    /// Returns what it demands for cold files, if that differs from new ones.
+    pub fn cold(&self) -> Option<ColdPolicy> {
+        let code = self.redundancy?;
+        Some(ColdPolicy {
+            code,
+            coded_bytes_min: self.coding.bytes_min.unwrap_or(code.coded_bytes_min()),
+            after_ms: self.coding.after_ms?,
+        })
+    }
+
     /// Returns the policy in effect below directories with these policies, which start at `/`.
     pub fn inherited(policies: impl IntoIterator<Item = Policy>) -> Policy {
         let inherit = |above: Policy, own: Policy| own.or(&above);
@@ -81,6 +95,11 @@ impl Policy {
     /// Returns the settings that result if no ancestor sets the remaining fields.
     pub fn settings(&self) -> Settings {
         let trash_ms = self.trash_ms.unwrap_or(limits::GRACE_MS_DEFAULT);
+        let cold = self.cold();
+        let redundancy = match cold {
+            Some(cold) => cold.code.replicated(),
+            None => self.redundancy.unwrap_or_default(),
+        };
         Settings {
             keep_versions: self.keep_versions.unwrap_or(limits::KEEP_VERSIONS_DEFAULT),
             keep_for_ms: self.keep_for_ms.unwrap_or(limits::KEEP_FOR_MS_DEFAULT),
@@ -90,11 +109,48 @@ impl Policy {
             inline_bytes: self.inline_bytes.unwrap_or(limits::INLINE_BYTES_DEFAULT),
             upload_ttl_ms: self.upload_ttl_ms.unwrap_or(limits::UPLOAD_TTL_MS_DEFAULT),
             overwrite: self.overwrite.unwrap_or_default(),
-            redundancy: self.redundancy.unwrap_or_default(),
+            redundancy,
+            coded_bytes_min: self.coding.bytes_min.unwrap_or(0),
+            cold,
             compression: self.compression.unwrap_or_default(),
             versioning: self.versioning,
         }
     }
+}
+
+/// Which content gets the erasure code of a policy. The default is all that can have it, at once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Coding {
+    /// Shorter chunks are replicated. `None`: [`Redundancy::coded_bytes_min`].
+    pub bytes_min: Option<u32>,
+    /// New content is replicated, and the cluster converts a file that was not modified for this long.
+    pub after_ms: Option<u64>,
+}
+
+impl Coding {
+    /// The default.
+    pub const AT_ONCE: Coding = Coding {
+        bytes_min: None,
+        after_ms: None,
+    };
+
+    /// Returns whether a policy that sets this redundancy may have it.
+    pub fn is_valid_for(self, redundancy: Option<Redundancy>) -> bool {
+        let Some(code) = redundancy.filter(|it| it.is_erasure_coded()) else {
+            return self == Coding::AT_ONCE;
+        };
+        let sizes = code.coded_bytes_min()..=limits::CODED_BYTES_MIN_MAX as u32;
+        self.bytes_min.is_none_or(|bytes| sizes.contains(&bytes)) && self.after_ms != Some(0)
+    }
+}
+
+/// How files are stored once they are *cold*: not modified for `after_ms` milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColdPolicy {
+    pub code: Redundancy,
+    /// Shorter chunks stay replicated.
+    pub coded_bytes_min: u32,
+    pub after_ms: u64,
 }
 
 /// An administrator's limits on what users may choose below a directory. The default has none.
@@ -161,8 +217,12 @@ pub struct Settings {
     /// How long an idle upload keeps its reservation.
     pub upload_ttl_ms: u64,
     pub overwrite: OverwriteRule,
-    /// The redundancy of new content. See [`Redundancy::for_chunk`] for small chunks.
+    /// The redundancy of new content. See [`Settings::redundancy_of`] for small chunks.
     pub redundancy: Redundancy,
+    /// Shorter chunks are replicated. 0: only those that are too short for the code.
+    pub coded_bytes_min: u32,
+    /// `None`: files keep the redundancy of new content.
+    pub cold: Option<ColdPolicy>,
     pub compression: Compression,
     /// `None`: the tree is not versioned. Nodes do not exchange this field.
     #[serde(skip)]
@@ -170,6 +230,19 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns the redundancy of a new chunk of `len` bytes.
+    pub fn redundancy_of(&self, len: u32) -> Redundancy {
+        self.redundancy.for_chunk_from(self.coded_bytes_min, len)
+    }
+
+    /// Returns these settings with the redundancy of cold files.
+    pub fn for_cold_files(self) -> Settings {
+        Settings {
+            redundancy: self.cold.map_or(self.redundancy, |cold| cold.code),
+            ..self
+        }
+    }
+
     /// Returns whether these settings drop trash or old versions that `other` keeps.
     pub fn keeps_less_than(&self, other: &Settings) -> bool {
         let has_fewer_versions = self.keep_versions < other.keep_versions
@@ -206,4 +279,58 @@ pub enum Compression {
     #[default]
     Off,
     Zstd,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CODE: Redundancy = Redundancy { data: 6, parity: 3 };
+
+    fn coded(bytes_min: Option<u32>, after_ms: Option<u64>) -> Policy {
+        Policy {
+            redundancy: Some(CODE),
+            coding: Coding {
+                bytes_min,
+                after_ms,
+            },
+            ..Policy::default()
+        }
+    }
+
+    #[test]
+    fn new_files_under_a_cold_policy_are_replicated_with_the_tolerance_of_its_code() {
+        let settings = coded(Some(1 << 20), Some(5)).settings();
+        let replicas = Redundancy { data: 1, parity: 3 };
+        assert_eq!(settings.redundancy_of(16 << 20), replicas);
+        let cold = settings.for_cold_files();
+        assert_eq!(cold.redundancy_of(1 << 20), CODE);
+        assert_eq!(cold.redundancy_of((1 << 20) - 1), replicas);
+    }
+
+    #[test]
+    fn the_coding_is_inherited_only_with_its_redundancy() {
+        let above = coded(Some(1 << 20), Some(5));
+        assert_eq!(Policy::default().or(&above), above);
+        assert_eq!(coded(None, None).or(&above), coded(None, None));
+    }
+
+    #[test]
+    fn a_coding_needs_a_code_that_it_fits() {
+        assert!(coded(Some(384 << 10), Some(1)).is_valid());
+        assert!(!coded(Some((384 << 10) - 1), None).is_valid());
+        assert!(!coded(Some((16 << 20) + 1), None).is_valid());
+        assert!(!coded(None, Some(0)).is_valid());
+        let too_wide = Redundancy {
+            data: 15,
+            parity: 2,
+        };
+        for redundancy in [None, Some(Redundancy::DEFAULT), Some(too_wide)] {
+            let policy = Policy {
+                redundancy,
+                ..coded(None, Some(1))
+            };
+            assert!(!policy.is_valid(), "{redundancy:?}");
+        }
+    }
 }

@@ -68,10 +68,25 @@ impl Redundancy {
         }
     }
 
-    /// Returns the redundancy of a chunk of `len` bytes under this policy. A chunk whose fragments
-    /// would be shorter than [`FRAGMENT_BYTES_MIN`] is replicated.
+    /// Returns the length of the shortest chunk that this code can have, with [`FRAGMENT_BYTES_MIN`]
+    /// in each data fragment. Its multiples have fragments of equal length. 0 for replicas.
+    pub fn coded_bytes_min(self) -> u32 {
+        if self.is_erasure_coded() {
+            u32::from(self.data) * FRAGMENT_BYTES_MIN as u32
+        } else {
+            0
+        }
+    }
+
+    /// Returns the redundancy of a chunk of `len` bytes. One that is too short for the code is
+    /// replicated.
     pub fn for_chunk(self, len: u32) -> Redundancy {
-        if self.is_erasure_coded() && u64::from(len) < u64::from(self.data) * FRAGMENT_BYTES_MIN {
+        self.for_chunk_from(0, len)
+    }
+
+    /// Like [`for_chunk`](Self::for_chunk), under a policy that codes nothing below `coded_bytes_min`.
+    pub fn for_chunk_from(self, coded_bytes_min: u32, len: u32) -> Redundancy {
+        if self.is_erasure_coded() && len < coded_bytes_min.max(self.coded_bytes_min()) {
             self.replicated()
         } else {
             self

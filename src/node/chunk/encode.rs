@@ -1,4 +1,4 @@
-//! Erasure-codes a chunk while it arrives from a client.
+//! Erasure-codes a chunk while it arrives from a client, or one that was embedded in a request.
 //!
 //! Each slice goes to the nodes of its data fragment at once, and is added to the parity and the
 //! hash. Parity leaves while the last data fragment arrives, so only the parity is held in memory.
@@ -75,6 +75,38 @@ impl Chunks {
         for write in fanout.writes {
             let trailer = trailers[usize::from(write.holder.1.index)].clone();
             writes.add(write.holder, write.finish(Some(trailer)));
+        }
+        Ok(writes)
+    }
+
+    /// Like [`Chunks::encode_from_stream`], for a chunk whose fragments fit in the queues of their
+    /// writes, so that no node can delay another. This node need not be one of the owners.
+    pub(super) async fn encode_from_memory(
+        self: &Arc<Self>,
+        quorum: &Quorum<'_>,
+        content: &ChunkContent,
+        bytes: Bytes,
+    ) -> Result<ChunkWrites> {
+        let chunk = quorum.chunk;
+        let layout = FragmentLayout::new(chunk.redundancy, content.len);
+        let mut encoder = ChunkEncoder::new(chunk, content.len);
+        let stripes = encoder.update(&bytes);
+        let trailers = encoder.finish()?;
+        let mut writes = ChunkWrites::since(self.env.clock.now());
+        for holder in self.write_targets(quorum, None) {
+            let index = holder.1.index;
+            let mut write = self.start_coded_write(holder, content);
+            if let Some(range) = layout.data_range(index) {
+                let data = bytes.slice(range.start as usize..range.end as usize);
+                write.send(data).await;
+            } else {
+                let parity = usize::from(index) - chunk.redundancy.needed();
+                for stripe in &stripes {
+                    write.send(stripe[parity].clone()).await;
+                }
+            }
+            let trailer = trailers[usize::from(index)].clone();
+            writes.add(holder, write.finish(Some(trailer)));
         }
         Ok(writes)
     }

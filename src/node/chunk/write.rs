@@ -167,6 +167,33 @@ impl Chunks {
         Ok(writes)
     }
 
+    /// Stores in-memory content of at most `EMBEDDED_BYTES_MAX` with the redundancy of its id. Fails
+    /// like [`Chunks::replicate`].
+    pub(crate) async fn store_from_memory(
+        self: &Arc<Self>,
+        chunk: ChunkId,
+        bytes: Bytes,
+        options: ReplicateOptions,
+    ) -> Result<()> {
+        if !chunk.redundancy.is_erasure_coded() {
+            return self.replicate(chunk, bytes, options).await;
+        }
+        self.cluster
+            .ensure_redundancy_in_use(chunk.redundancy)
+            .await?;
+        let content = ChunkContent {
+            len: bytes.len() as u32,
+            compression: options.compression,
+            source: ReplicaSource::Stream,
+        };
+        let view = self.cluster.view();
+        let quorum = self.quorum(&view, chunk, options.ack);
+        let writes = Box::pin(self.encode_from_memory(&quorum, &content, bytes)).await?;
+        Box::pin(self.await_quorum(&quorum, writes, &content))
+            .await
+            .map(drop)
+    }
+
     /// Stores in-memory content as a replicated chunk on as many nodes of its acting set, or handoff
     /// nodes, as the ack level requires. This node need not be one of them.
     ///

@@ -56,6 +56,8 @@ pub enum Effect {
         chunk_bytes: u64,
         /// How to store the chunks.
         redundancy: Redundancy,
+        /// See [`Settings::coded_bytes_min`](dfs_core::types::Settings::coded_bytes_min).
+        coded_bytes_min: u32,
         compression: Compression,
     },
     Removed {

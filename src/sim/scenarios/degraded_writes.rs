@@ -11,7 +11,7 @@ use crate::workload::redundancies::create_dir;
 use bytes::Bytes;
 use dfs_client::{BatchContent, BatchOp, NoProgress, Overwrite, PutOptions, admin};
 use dfs_core::error::Code;
-use dfs_core::limits::FRAGMENT_BYTES_MIN;
+use dfs_core::limits::FRAGMENT_BYTES_PREFERRED;
 use dfs_core::types::ChunkHash;
 use dfs_store::reserve::{LOW_SPACE_BYTES, SCARCE_SPACE_BYTES};
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 const FILE: &str = "/coded/file";
 
-/// Returns the smallest chunk that a code with `k` data fragments does not replicate.
+/// Returns a chunk that a code with `k` data fragments cuts evenly.
 fn content(k: usize) -> Bytes {
-    noise(k, k * FRAGMENT_BYTES_MIN as usize)
+    noise(k, k * FRAGMENT_BYTES_PREFERRED as usize)
 }
 
 fn cluster_with(nodes: usize, code: &'static str) -> SimCluster {

@@ -9,7 +9,7 @@ use crate::workload::cross_shard_rename::path;
 use crate::workload::redundancies::create_dir;
 use bytes::Bytes;
 use dfs_client::{NoProgress, RewriteOptions, admin};
-use dfs_core::limits::FRAGMENT_BYTES_MIN;
+use dfs_core::limits::FRAGMENT_BYTES_PREFERRED;
 use dfs_core::types::NodeId;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const TWO_CHECKS: Duration = Duration::from_secs(95);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 fn content() -> Bytes {
-    noise(0, 2 * FRAGMENT_BYTES_MIN as usize + 7)
+    noise(0, 2 * FRAGMENT_BYTES_PREFERRED as usize + 7)
 }
 
 fn cluster_with(nodes: usize, code: &'static str) -> SimCluster {

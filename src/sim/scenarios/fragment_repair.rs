@@ -11,7 +11,7 @@ use crate::workload::cross_shard_rename::path;
 use crate::workload::redundancies::create_dir;
 use bytes::Bytes;
 use dfs_client::{OpIds, admin};
-use dfs_core::limits::FRAGMENT_BYTES_MIN;
+use dfs_core::limits::FRAGMENT_BYTES_PREFERRED;
 use dfs_core::types::{ChunkHash, DfsPath, Redundancy};
 use dfs_env::Disk;
 use dfs_store::reserve::{LOW_SPACE_BYTES, SCARCE_SPACE_BYTES};
@@ -36,7 +36,7 @@ impl TestFile {
     fn new(redundancy: &str, number: usize) -> TestFile {
         let redundancy: Redundancy = redundancy.parse().unwrap();
         let len = if redundancy.is_erasure_coded() {
-            redundancy.needed() * FRAGMENT_BYTES_MIN as usize
+            redundancy.needed() * FRAGMENT_BYTES_PREFERRED as usize
         } else {
             3_500
         };

@@ -11,7 +11,7 @@ use crate::workload::recorder::Recorder;
 use bytes::Bytes;
 use dfs_client::{Client, HandleOptions, Input, NoProgress, OpIds, PutOptions, RewriteOptions};
 use dfs_core::error::{Code, Result};
-use dfs_core::limits::{FRAGMENT_BYTES_MIN, GROUP_BYTES};
+use dfs_core::limits::{FRAGMENT_BYTES_PREFERRED, GROUP_BYTES};
 use dfs_core::types::{Compression, DfsPath, Policy, Redundancy};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -136,7 +136,8 @@ impl Redundancies {
     /// Writes a new file of one chunk. Half of the files are compressible.
     async fn put(&self, client: &Client, rng: &mut StdRng) -> Result<()> {
         let needed = self.choices[rng.random_range(0..self.choices.len())].needed();
-        let len = needed.max(2) as u64 * FRAGMENT_BYTES_MIN + rng.random_range(0..2 * GROUP_BYTES);
+        let len =
+            needed.max(2) as u64 * FRAGMENT_BYTES_PREFERRED + rng.random_range(0..2 * GROUP_BYTES);
         let repeats = [1, 256][rng.random_range(0..2)];
         let bytes = Bytes::from(random_bytes(rng, len.div_ceil(repeats)).repeat(repeats as usize));
         let path = path(&format!("{DIR}/{}", rng.random::<u64>()));

@@ -20,11 +20,11 @@ fn coded_cluster(nodes: usize, code: &str) -> Cluster {
 
 /// Writes a local tree with zeros, and with sizes around the smallest chunk that has k fragments.
 fn write_boundary_files(cluster: &Cluster, k: usize) {
-    let smallest = k * MIB / 2;
-    for len in [smallest - 1, smallest, smallest + 1, 3 * smallest - 1] {
+    let smallest = k * MIB / 16;
+    for len in [smallest - 1, smallest, smallest + 1, 24 * smallest - 1] {
         cluster.write(&format!("tree/{len}"), &bytes(len as u64, len));
     }
-    cluster.write("tree/zeros", &vec![0; smallest]);
+    cluster.write("tree/zeros", &vec![0; 8 * smallest]);
 }
 
 fn until_fsck_is_clean(cluster: &Cluster) {

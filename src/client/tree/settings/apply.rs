@@ -170,12 +170,16 @@ impl Applier<'_> {
         }
         let mut set = present;
         match step.change {
-            Change::Redundancy(redundancy) => set.redundancy = redundancy,
+            Change::Redundancy(wanted) => {
+                set.redundancy = wanted.map(|(redundancy, _)| redundancy);
+                set.coding = wanted.map(|(_, coding)| coding).unwrap_or_default();
+            }
             Change::Compression(compression) => set.compression = compression,
             Change::Versioning(state) => set.versioning = Some(state),
             Change::StoragePolicy(policy) => {
                 set = policy;
                 set.redundancy = present.redundancy;
+                set.coding = present.coding;
                 set.compression = present.compression;
             }
             _ => unreachable!("only the fields of a policy get here"),

@@ -3,7 +3,7 @@
 use crate::transfer::settings::DirSettings;
 use crate::tree::settings::rule::Comparison;
 use crate::tree::settings::step::{Change, Changes};
-use dfs_core::types::{Ceilings, Policy, Quota, Versioning};
+use dfs_core::types::{Ceilings, Coding, Policy, Quota, Versioning};
 
 /// A ceiling is lowered last, because the tree may have been above it. Public access is forbidden first.
 /// `Add` raises none: the ceilings must bind a repository, which may be hostile.
@@ -61,6 +61,7 @@ fn higher(one: Option<u64>, other: Option<u64>) -> Option<u64> {
 pub(super) fn storage_policy(sides: Comparison<'_>) -> Changes {
     let present = Policy {
         redundancy: None,
+        coding: Coding::AT_ONCE,
         compression: None,
         ..sides.present.policy.storage_policy()
     };
@@ -75,6 +76,7 @@ pub(super) fn storage_policy(sides: Comparison<'_>) -> Changes {
         overwrite: sides.target(|it| it.policy.overwrite),
         // These are kinds of their own.
         redundancy: None,
+        coding: Coding::AT_ONCE,
         compression: None,
         versioning: None,
         ceilings: Ceilings::NONE,
@@ -97,9 +99,10 @@ fn raised<T: Ord + Copy>(present: Option<T>, target: Option<T>) -> Option<T> {
 }
 
 pub(super) fn redundancy(sides: Comparison<'_>) -> Changes {
-    let present = sides.present.policy.redundancy;
-    let target = sides.target(|it| it.policy.redundancy);
-    let is_unchanged = |base: &DirSettings| base.policy.redundancy == target;
+    let of = |dir: &DirSettings| Some((dir.policy.redundancy?, dir.policy.coding));
+    let present = of(sides.present);
+    let target = sides.target(of);
+    let is_unchanged = |base: &DirSettings| of(base) == target;
     // The source may have it only because it was too small for the target's.
     if present.is_some() && target.is_some() && sides.base.is_some_and(is_unchanged) {
         return Changes {

@@ -2,7 +2,7 @@
 
 use crate::transfer::settings::SettingKind;
 use dfs_access::{Document, DocumentKind, PolicyFields};
-use dfs_core::types::{Ceilings, Compression, Policy, Quota, Redundancy, Versioning};
+use dfs_core::types::{Ceilings, Coding, Compression, Policy, Quota, Redundancy, Versioning};
 use dfs_proto::ScheduleSetting;
 
 /// One change, which the cluster may refuse alone.
@@ -23,7 +23,7 @@ pub(super) enum Change {
     Quota(Quota),
     /// The fields of [`SettingKind::StoragePolicy`].
     StoragePolicy(Policy),
-    Redundancy(Option<Redundancy>),
+    Redundancy(Option<(Redundancy, Coding)>),
     Compression(Option<Compression>),
     Versioning(Versioning),
     SetSchedule(ScheduleSetting),

@@ -106,7 +106,7 @@ impl Meta {
                     // A stored copy may be uncompressed, and must then be replaced.
                     asks_first: asks_first && compression == Compression::Off,
                 };
-                self.chunks.replicate(chunk, data, options)
+                self.chunks.store_from_memory(chunk, data, options)
             })
             .buffer_unordered(WRITE_CONCURRENCY)
             .try_collect::<()>();
@@ -304,7 +304,7 @@ impl Cutter<'_> {
                 let len = chunk.len() as u32;
                 let id = ChunkId {
                     hash: ChunkHash::of(&chunk),
-                    redundancy: settings.redundancy.for_chunk(len),
+                    redundancy: settings.redundancy_of(len),
                 };
                 extents.push(Extent::Chunk(ChunkRange::entire(id, len)));
                 let (_, compression) = self.chunks.entry(id).or_insert((chunk, Compression::Off));

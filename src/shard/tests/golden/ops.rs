@@ -208,6 +208,7 @@ fn result_encoding_is_stable() {
             origin,
             chunk_bytes: 6,
             redundancy: Redundancy { data: 4, parity: 2 },
+            coded_bytes_min: 8,
             compression: Compression::Zstd,
         },
         Effect::Removed { trash_ms: 7 },

@@ -42,6 +42,10 @@ pub const POLICY: Policy = Policy {
     upload_ttl_ms: Some(7),
     overwrite: Some(OverwriteRule::Conditional),
     redundancy: Some(CHUNK.redundancy),
+    coding: dfs_core::types::Coding {
+        bytes_min: Some(8),
+        after_ms: Some(9),
+    },
     compression: Some(Compression::Zstd),
 };
 
