@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
+use dfs_core::types::Redundancy;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -62,6 +63,8 @@ pub(crate) struct ShareMember {
     share: MemoryShare,
     /// Its chunks do not shrink below this size.
     chunk_bytes_min: u64,
+    /// The shortest chunk that its erasure code can have; 0 for replicas.
+    pub(crate) coded_bytes_min: usize,
 }
 
 /// A buffer that returns to its share when it is dropped.
@@ -166,6 +169,7 @@ impl MemoryShare {
         ShareMember {
             share: self.clone(),
             chunk_bytes_min: SHARE_BYTES_MIN,
+            coded_bytes_min: 0,
         }
     }
 
@@ -260,6 +264,12 @@ impl ShareMember {
     /// Keeps the chunks of this upload from shrinking below `bytes`.
     pub(crate) fn at_least(mut self, bytes: u64) -> ShareMember {
         self.chunk_bytes_min = self.chunk_bytes_min.max(bytes);
+        self
+    }
+
+    /// Notes the redundancy of this upload, which decides where a slow body may be cut.
+    pub(crate) fn coded_with(mut self, redundancy: Redundancy) -> ShareMember {
+        self.coded_bytes_min = redundancy.coded_bytes_min() as usize;
         self
     }
 

@@ -42,6 +42,8 @@ pub(crate) struct Upload {
     pub(super) chunk_bytes: u64,
     /// How the policy of its directory had new chunks stored when it was reserved.
     pub(crate) redundancy: Redundancy,
+    /// Shorter chunks are replicated. 0: only those that are too short for the code.
+    pub(super) coded_bytes_min: u32,
     pub(super) compression: Compression,
     /// The offsets and proofs of the chunks that wait to be staged.
     pub(super) stager: Batcher<(u64, Proof), ()>,
@@ -80,6 +82,16 @@ struct UploadPlace {
 impl Uploader {
     /// Starts an upload to `path`.
     pub(crate) async fn reserve(&self, path: &DfsPath, op: ReserveOp<'_>) -> Result<Arc<Upload>> {
+        self.reserve_with(path, op, None).await
+    }
+
+    /// Like [`reserve`](Self::reserve), perhaps with another redundancy than new content gets there.
+    pub(super) async fn reserve_with(
+        &self,
+        path: &DfsPath,
+        op: ReserveOp<'_>,
+        redundancy_instead: Option<Redundancy>,
+    ) -> Result<Arc<Upload>> {
         let id = UploadId(self.client.env().rng.bytes16());
         let mut sent = self
             .client
@@ -94,6 +106,7 @@ impl Uploader {
             origin,
             chunk_bytes: chunk_bytes @ 1..=CHUNK_BYTES_MAX,
             redundancy,
+            coded_bytes_min,
             compression,
         } = effect
         else {
@@ -106,7 +119,8 @@ impl Uploader {
             uploader: self.clone(),
             reference: UploadRef { entry, id },
             chunk_bytes,
-            redundancy,
+            redundancy: redundancy_instead.unwrap_or(redundancy),
+            coded_bytes_min,
             compression,
             stager: Batcher::serial(),
             totals: Mutex::default(),
@@ -134,6 +148,8 @@ impl Upload {
             reference: saved.reference,
             chunk_bytes: saved.chunk_bytes,
             redundancy: saved.redundancy,
+            // It stores nothing.
+            coded_bytes_min: 0,
             compression: saved.compression,
             stager: Batcher::serial(),
             totals: Mutex::default(),
@@ -144,7 +160,21 @@ impl Upload {
 
     /// Returns the entire chunk that `len` bytes with this hash become in this upload.
     pub(super) fn chunk_of(&self, hash: ChunkHash, len: u32) -> ChunkRange {
-        let redundancy = self.redundancy.for_chunk(len);
+        self.shortened_chunk_of(hash, len, len)
+    }
+
+    /// Like [`chunk_of`](Self::chunk_of), for bytes that a gateway has cut off what would have been a
+    /// chunk of `uncut_len`. The policy's minimum applies to that, so the load does not decide the space.
+    pub(super) fn shortened_chunk_of(
+        &self,
+        hash: ChunkHash,
+        len: u32,
+        uncut_len: u32,
+    ) -> ChunkRange {
+        let uncut = self
+            .redundancy
+            .for_chunk_from(self.coded_bytes_min, uncut_len);
+        let redundancy = uncut.for_chunk(len);
         ChunkRange::entire(ChunkId { hash, redundancy }, len)
     }
 

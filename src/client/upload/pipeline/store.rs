@@ -12,7 +12,7 @@ use crate::upload::source::UploadSource;
 use crate::upload::source::part::{Part, PartBytes};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::{FRAGMENT_BYTES_MIN, MIB};
+use dfs_core::limits::{FRAGMENT_BYTES_PREFERRED, MIB};
 use dfs_core::types::{ChunkId, ChunkRange, Extent};
 use dfs_proto::Data;
 use futures::future::BoxFuture;
@@ -62,6 +62,8 @@ pub(super) struct Pipeline<'a> {
     slots: Semaphore,
     /// Only for a body, whose chunks shrink with the number of other bodies.
     member: Option<ShareMember>,
+    /// The length that the first chunk of a body would have on an idle gateway; 0 for other sources.
+    uncut_bytes: u32,
 }
 
 /// A part whose chunk is stored.
@@ -108,6 +110,7 @@ impl Upload {
             hashes_parts: false,
             slots: Semaphore::new(1),
             member: None,
+            uncut_bytes: 0,
         };
         let part = Part {
             span: 0..bytes.len() as u64,
@@ -131,17 +134,27 @@ impl<'a> Pipeline<'a> {
         } else {
             upload.uploader.pacer.chunk_concurrency(upload.chunk_bytes)
         };
-        // Smaller chunks would be replicated instead of erasure coded.
-        let chunk_bytes_min = upload.redundancy.needed() as u64 * FRAGMENT_BYTES_MIN;
+        let mut member = None;
+        let mut uncut_bytes = 0;
+        if source.is_body() {
+            let mut chunk_bytes_min = upload.redundancy.needed() as u64 * FRAGMENT_BYTES_PREFERRED;
+            if upload.redundancy.is_erasure_coded() {
+                chunk_bytes_min = chunk_bytes_min.max(upload.coded_bytes_min.into());
+            }
+            let joined = upload.uploader.memory.join().at_least(chunk_bytes_min);
+            member = Some(joined.coded_with(upload.redundancy));
+            uncut_bytes = upload
+                .chunk_bytes
+                .min(source.declared_size().unwrap_or(u64::MAX)) as u32;
+        }
         let lacks_hash = options.hashes_content && source.running_hash().is_none();
         Pipeline {
             upload,
             options,
             hashes_parts: lacks_hash && !source.has_holes(),
             slots: Semaphore::new(concurrency),
-            member: source
-                .is_body()
-                .then(|| upload.uploader.memory.join().at_least(chunk_bytes_min)),
+            member,
+            uncut_bytes,
         }
     }
 
@@ -241,7 +254,11 @@ impl<'a> Pipeline<'a> {
                 .load(hasher, &upload.uploader.memory, client.env())
                 .await?;
             let len = u32::try_from(bytes.len()).expect("a chunk has at most CHUNK_BYTES_MAX");
-            let range = upload.chunk_of(hasher.hash(), len);
+            let range = if is_last && span.start.is_multiple_of(upload.chunk_bytes) {
+                upload.chunk_of(hasher.hash(), len)
+            } else {
+                upload.shortened_chunk_of(hasher.hash(), len, len.max(self.uncut_bytes))
+            };
             let is_small_file = is_last && span.start == 0 && span.end < LOOKUP_BYTES_MIN;
             let is_new = (is_small_file && options.is_new_file)
                 || options.unknown_chunk == Some(range.chunk)

@@ -84,6 +84,14 @@ impl<'a> UploadSource<'a> {
         }
     }
 
+    /// Returns the size that the sender of a stream has declared, if any.
+    pub(crate) fn declared_size(&self) -> Option<u64> {
+        match self {
+            UploadSource::Stream(stream) => stream.declared,
+            UploadSource::Memory(_) | UploadSource::File(_) | UploadSource::Backup(..) => None,
+        }
+    }
+
     pub(crate) fn has_holes(&self) -> bool {
         match self {
             UploadSource::File(file) => file.has_holes(),

@@ -1,8 +1,10 @@
 //! Cuts a stream into parts. It is a local pipe, or the body of a gateway's request.
 //!
 //! All bodies share their memory, and a slow sender must not keep it from the others. So a body asks
-//! for memory only when `HEAD_BYTES` have arrived, and if others are waiting after `FILL_TIME_MAX`, it
-//! ends the part early. A pipe is always cut like a file, so that its upload can be resumed.
+//! for memory only when enough has arrived for a short part, and if others are waiting after
+//! `FILL_TIME_MAX`, it ends the part early. Under an erasure code, such a part has fragments of equal
+//! length, and leaves enough for another. A pipe is always cut like a file, so that its upload can be
+//! resumed.
 
 use crate::transfer::memory::{MemoryShare, ShareMember};
 use crate::upload::source::part::{Part, PartBytes};
@@ -16,8 +18,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Instant;
 
-/// Bytes that a stream holds outside the memory pool: as many as one that is embedded. A part that
-/// is ended early has a multiple of this.
+/// Bytes that a stream holds outside the memory pool: as many as one that is embedded. See
+/// [`EarlyCut`] for a body under an erasure code.
 const HEAD_BYTES: usize = EMBEDDED_BYTES_MAX as usize;
 /// How long a part of a body may take to arrive while other uploads wait for memory.
 const FILL_TIME_MAX: Duration = Duration::from_secs(1);
@@ -33,7 +35,7 @@ pub(super) enum StreamInput<'a> {
 pub(crate) struct StreamSource<'a> {
     pub(super) input: StreamInput<'a>,
     /// The length that the sender has declared, if any.
-    declared: Option<u64>,
+    pub(super) declared: Option<u64>,
     received: u64,
     /// The bytes that were received and are in no part yet: `head`, followed by `frame`.
     head: Vec<u8>,
@@ -43,6 +45,43 @@ pub(crate) struct StreamSource<'a> {
     pub(super) has_failed: bool,
     /// Hashes the bytes as they arrive.
     hasher: Option<Box<blake3::Hasher>>,
+}
+
+/// Where a part of a body may end early. A body holds at most the sum of both fields outside the
+/// memory pool: 512 KiB under 4+2, and 1.75 MiB under the widest code.
+#[derive(Clone, Copy)]
+struct EarlyCut {
+    /// The part has a multiple of this length.
+    unit_bytes: usize,
+    /// At least this many bytes follow it, so that they can be coded too. 0 for replicas.
+    rest_bytes_min: usize,
+}
+
+impl EarlyCut {
+    fn of(member: &ShareMember) -> EarlyCut {
+        EarlyCut {
+            unit_bytes: HEAD_BYTES.next_multiple_of(member.coded_bytes_min.max(1)),
+            rest_bytes_min: member.coded_bytes_min,
+        }
+    }
+
+    /// Returns how many bytes must have arrived before a part can be cut off, if `declared_rest` follow
+    /// its start.
+    fn head_bytes(self, declared_rest: Option<u64>) -> usize {
+        let both = self.unit_bytes + self.rest_bytes_min;
+        if declared_rest >= Some(both as u64) {
+            self.unit_bytes
+        } else {
+            both
+        }
+    }
+
+    /// Returns the length of a part of which `filled` bytes have arrived, at least those of the head.
+    fn part_bytes(self, filled: usize, declared_rest: Option<u64>) -> usize {
+        let known = declared_rest.unwrap_or(filled as u64);
+        let len = (known - self.rest_bytes_min as u64).min(filled as u64) as usize;
+        len - len % self.unit_bytes
+    }
 }
 
 impl<'a> StreamSource<'a> {
@@ -79,20 +118,25 @@ impl<'a> StreamSource<'a> {
         memory: &MemoryShare,
         member: Option<&ShareMember>,
     ) -> Result<Option<Part>> {
-        if let Some(member) = member {
+        let offset = self.received - (self.head.len() + self.frame.len()) as u64;
+        let declared_rest = self.declared.map(|size| size.saturating_sub(offset));
+        let cut = member.map(EarlyCut::of);
+        if let Some((member, cut)) = member.zip(cut) {
+            let head_bytes = cut.head_bytes(declared_rest);
             self.head
-                .reserve_exact(HEAD_BYTES.saturating_sub(self.head.len()));
-            self.fill_head(HEAD_BYTES).await?;
+                .reserve_exact(head_bytes.saturating_sub(self.head.len()));
+            self.fill_head(head_bytes).await?;
             chunk_bytes = member.chunk_bytes(chunk_bytes);
         }
         if self.has_ended && self.head.is_empty() {
             return Ok(None);
         }
-        let offset = self.received - (self.head.len() + self.frame.len()) as u64;
         let size = self.has_ended.then_some(self.received).or(self.declared);
-        let end = size
-            .unwrap_or(u64::MAX)
-            .min((offset + 1).next_multiple_of(chunk_bytes));
+        let to_boundary = (offset + 1).next_multiple_of(chunk_bytes) - offset;
+        // After an early end, the rest of the chunk may be too short or too uneven for the code.
+        let even_bytes = cut.map_or(1, |cut| cut.rest_bytes_min.max(1)) as u64;
+        let len_max = to_boundary.next_multiple_of(even_bytes).min(chunk_bytes);
+        let end = size.unwrap_or(u64::MAX).min(offset + len_max);
         let len = (end - offset) as usize;
         // The pool rounds the capacity of a buffer up.
         let permit = memory.acquire(len.next_power_of_two() as u64).await;
@@ -100,10 +144,15 @@ impl<'a> StreamSource<'a> {
         let part = &mut buffer.bytes;
         let from_head = self.head.len().min(len);
         part.extend_from_slice(self.head.drain(..from_head).as_slice());
-        match member {
-            Some(_) => {
-                self.fill_or_cut(part, len, Some(end) == size, memory)
-                    .await?
+        match cut {
+            Some(cut) => {
+                let is_in_time = self.fill_in_time(part, len, Some(end) == size, memory);
+                if !is_in_time.await? && part.len() < len {
+                    // The part has taken all of a full head, so it does not become empty.
+                    let end = cut.part_bytes(part.len(), declared_rest);
+                    self.head.extend_from_slice(&part[end..]);
+                    part.truncate(end);
+                }
             }
             None => self.fill(part, len).await?,
         }
@@ -132,15 +181,15 @@ impl<'a> StreamSource<'a> {
         Ok(self.running_hash().expect("the stream is hashed"))
     }
 
-    /// Like [`fill`](Self::fill), but stops early if the sender is slow and others wait for memory.
+    /// Like [`fill`](Self::fill), but returns false if the sender is slow and others wait for memory.
     /// With `awaits_end`, also waits for the end of the stream, which says whether the body is valid.
-    async fn fill_or_cut(
+    async fn fill_in_time(
         &mut self,
         part: &mut Vec<u8>,
         len: usize,
         awaits_end: bool,
         memory: &MemoryShare,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let mut due = Instant::now() + FILL_TIME_MAX;
         while !self.has_ended && (part.len() < len || awaits_end) {
             if Instant::now() < due {
@@ -149,16 +198,10 @@ impl<'a> StreamSource<'a> {
             } else if memory.stats().waiting == 0 {
                 due = Instant::now() + FILL_TIME_MAX;
             } else {
-                if part.len() < len {
-                    // The part has taken all of a full head, so it does not become empty.
-                    let end = part.len() - part.len() % HEAD_BYTES;
-                    self.head.extend_from_slice(&part[end..]);
-                    part.truncate(end);
-                }
-                break;
+                return Ok(false);
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     async fn fill_head(&mut self, len: usize) -> Result<()> {
@@ -238,6 +281,7 @@ mod tests {
     use super::*;
     use crate::transfer::memory::MemoryPool;
     use dfs_core::limits::MIB;
+    use dfs_core::types::Redundancy;
     use proptest::prelude::*;
 
     proptest! {
@@ -251,7 +295,10 @@ mod tests {
             ),
             is_declared: bool,
             chunk_bytes in prop_oneof![Just(100_000), Just(MIB), Just(3 * MIB)],
+            redundancy in prop::sample::select(vec!["3x", "2+1", "3+2", "4+2", "6+3", "14+2"]),
         ) {
+            let redundancy: Redundancy = redundancy.parse().unwrap();
+            let coded_bytes_min = u64::from(redundancy.coded_bytes_min());
             let size: usize = frames.iter().map(|(len, _)| len).sum();
             let content = Bytes::from(crate::tests::bytes(size as u64, 1));
             let mut rest = content.clone();
@@ -269,14 +316,25 @@ mod tests {
                 if let Some(small) = reader.read_if_small(EMBEDDED_BYTES_MAX).await.unwrap() {
                     return small.to_vec();
                 }
-                let member = memory.join();
+                let member = memory.join().coded_with(redundancy);
                 let mut all = Vec::new();
+                let mut was_cut_early = false;
                 while let Some(part) =
                     reader.next_part(chunk_bytes, &memory, Some(&member)).await.unwrap()
                 {
                     let PartBytes::InMemory(bytes) = part.bytes else { unreachable!() };
                     assert_eq!(part.span, all.len() as u64..(all.len() + bytes.len()) as u64);
                     assert!((1..=chunk_bytes).contains(&(bytes.len() as u64)));
+                    // Only what follows a full part may be too short for the code, as in a file.
+                    if (bytes.len() as u64) < coded_bytes_min.min(chunk_bytes) {
+                        assert_eq!(part.span.end, size as u64);
+                        assert!(!was_cut_early, "{:?} of {size}", part.span);
+                    }
+                    let boundary = (part.span.start + 1).next_multiple_of(member.chunk_bytes(chunk_bytes));
+                    was_cut_early = part.span.end < boundary.min(size as u64);
+                    if was_cut_early {
+                        assert_eq!(bytes.len() as u64 % coded_bytes_min.max(1), 0);
+                    }
                     all.extend_from_slice(&bytes);
                     assert!(!part.is_last || all.len() == size);
                 }
