@@ -2,7 +2,7 @@
 
 use crate::api::error::{is_transient_or_offline, lacks_permission};
 use crate::conn::retry::{Backoff, Retry};
-use crate::handle::compaction::{Changes, fragmented};
+use crate::handle::compaction::{Changes, fragmented, grows_by_a_step, uncoded_tail};
 use crate::handle::content::Content;
 use crate::handle::file::FileHandle;
 use crate::handle::in_flight::{InFlight, Kind, Sent};
@@ -127,6 +127,10 @@ impl FileHandle {
             if is_due {
                 attempt.compacted = Box::pin(self.find_fragments()).await?;
             }
+            match Box::pin(self.find_uncoded_tail()).await {
+                Err(error) if is_transient_or_offline(&error) => return Err(error),
+                tail => attempt.compacted.extend(tail.unwrap_or_default()),
+            }
             let moves = match Box::pin(self.find_moves()).await {
                 Err(error) if is_transient_or_offline(&error) => return Err(error),
                 // The commit needs none of this, or meets the same error itself.
@@ -204,6 +208,24 @@ impl FileHandle {
             }
             found => found,
         }
+    }
+
+    /// Returns the bytes to store again with the appended ones, so that both are erasure coded.
+    async fn find_uncoded_tail(&self) -> Result<Option<Range<u64>>> {
+        let is_due = self.options.posix && grows_by_a_step(&self.content);
+        let Some(base) = self.version.as_ref().filter(|_| is_due) else {
+            return Ok(None);
+        };
+        let dir = self.place.path().parent().unwrap_or_else(DfsPath::root);
+        let policies = &self.place.spools.uploader.policies;
+        let settings = policies.settings_in(&self.place.client, &dir).await?;
+        if !settings
+            .redundancy_of(settings.chunk_bytes as u32)
+            .is_erasure_coded()
+        {
+            return Ok(None);
+        }
+        uncoded_tail(&self.content, base, &settings).await
     }
 
     /// Returns the bytes to move out of mostly dead chunks. From now on the handle reads its base from

@@ -8,8 +8,10 @@ use crate::handle::source::ContentSource;
 use crate::handle::version::Version;
 use crate::version::OpenVersion;
 use dfs_core::error::Result;
-use dfs_core::limits::{BATCH_ITEMS_MAX, GROUP_BYTES, MIB};
-use dfs_core::types::{ChunkId, Extent, FragmentLayout};
+use dfs_core::limits::{
+    BATCH_ITEMS_MAX, FRAGMENT_BYTES_MIN, FRAGMENT_BYTES_PREFERRED, GROUP_BYTES, MIB,
+};
+use dfs_core::types::{ChunkId, Extent, FragmentLayout, Settings};
 use futures::{StreamExt, TryStreamExt};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -34,6 +36,13 @@ const SPILLED_CHUNK_BYTES_MIN: u64 = MIB;
 const SAMPLE_EXTENTS_MIN: usize = 32;
 /// Chunks that wait for later commits, at 64 bytes each.
 const CANDIDATES_MAX: usize = 4_096;
+
+/// A commit looks for an uncoded tail only if the file grows past a multiple of this, the length of the
+/// shortest coded chunk. That spares short appends the requests.
+const TAIL_STEP_BYTES: u64 = 2 * FRAGMENT_BYTES_MIN;
+/// An uncoded tail may grow to one part in this many of its file, since a longer chunk is cut more
+/// evenly.
+const TAIL_DIVISOR: u64 = 4;
 
 /// Extents with the bytes of the file that they cover.
 type Listed = Vec<(Range<u64>, Extent)>;
@@ -188,6 +197,46 @@ async fn list(version: &OpenVersion, bytes: Range<u64>, limit: usize) -> Result<
     let extents = version.extents(bytes.start..bytes.end.min(version.file.size));
     let extents = extents.map_ok(|placed| (placed.bytes.clone(), placed.stored()));
     extents.take(limit).try_collect().await
+}
+
+/// Returns whether a commit extends earlier content far enough for a look at its [`uncoded_tail`].
+pub(super) fn grows_by_a_step(content: &Content) -> bool {
+    let kept = content.kept();
+    kept > 0
+        && kept == content.base_size()
+        && content.size() / TAIL_STEP_BYTES > kept / TAIL_STEP_BYTES
+}
+
+/// Returns the end of `base` that is in chunks too short for the erasure code of `settings`, once it is
+/// long enough together with the appended bytes. The commits of a slow writer thus end up coded.
+pub(super) async fn uncoded_tail(
+    content: &Content,
+    base: &Version,
+    settings: &Settings,
+) -> Result<Option<Range<u64>>> {
+    let code = settings.redundancy;
+    let coded_bytes_min = u64::from(code.coded_bytes_min().max(settings.coded_bytes_min));
+    let preferred = code.needed() as u64 * FRAGMENT_BYTES_PREFERRED;
+    let wanted = coded_bytes_min.max(preferred.min(content.size() / TAIL_DIVISOR));
+    let end = content.kept();
+    let from = end.saturating_sub(wanted + TAIL_STEP_BYTES);
+    let listed = list(&base.reader().await?.version, from..end, LISTED_EXTENTS_MAX).await?;
+    let mut start = end;
+    for (bytes, extent) in listed.iter().rev() {
+        let is_short = match extent {
+            Extent::Hole(_) => false,
+            Extent::Chunk(range) => {
+                u64::from(range.chunk_len) < coded_bytes_min
+                    && !range.chunk.redundancy.is_erasure_coded()
+            }
+            Extent::Inline(_) => true,
+        };
+        if !is_short || bytes.end != start {
+            break;
+        }
+        start = bytes.start;
+    }
+    Ok((start < end && content.size() - start >= wanted).then_some(start..end))
 }
 
 /// Returns the bytes of `base` that are worth rewriting with the changes; often none. A log thus has

@@ -449,3 +449,31 @@ async fn an_appender_notices_that_its_base_was_deleted() {
     file.commit().await.unwrap();
     assert_eq!(file.read_at(0, 9).await.unwrap(), "older");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_short_commits_of_a_slow_writer_are_joined_for_the_erasure_code() {
+    const APPEND: u64 = 100 << 10;
+    let (cluster, client) = cluster_with(b"").await;
+    cluster.state().shard.user.user.admin = true;
+    let policy = dfs_core::types::Policy {
+        redundancy: "4+2".parse().ok(),
+        ..Default::default()
+    };
+    let fs = client.fs();
+    fs.set_policy(path("/d"), policy, false, IDS).await.unwrap();
+    let mut file = open(&client).await;
+    for number in 0..3 {
+        let data = bytes(APPEND, 1);
+        file.write_at(number * APPEND, &data).await.unwrap();
+        file.commit().await.unwrap();
+    }
+    let files = client.files();
+    let version = files.open_version(path("/d/f"), None, ReadLevel::Linearizable);
+    let version = version.await.unwrap();
+    assert_eq!(version.file.size, 3 * APPEND);
+    let first = version.extent_at(0).await.unwrap().stored();
+    assert_eq!(
+        first.chunk().map(|it| it.chunk.redundancy),
+        policy.redundancy
+    );
+}
