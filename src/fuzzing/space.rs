@@ -30,6 +30,7 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
             idle_ms_min: 60_000,
         },
         SpaceRequest::Freed,
+        SpaceRequest::Conversion(path("/d")),
         SpaceRequest::Quotas(path("/d")),
         SpaceRequest::QuotasBelow {
             path: path("/"),

@@ -91,6 +91,7 @@ pub use admin::{
     AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, ProofKey,
     RepairInfo, RingInfo, ScrubInfo, ShareInfo, TokenInfo, TokenRole, UserInfo,
 };
+pub use change::conversion::{ColdDir, ConversionCounts, ConversionRecord};
 pub use change::data::{Data, Staged};
 pub use change::facts::{Address, OpFacts, PathRole};
 pub use change::lease::{
@@ -149,7 +150,7 @@ pub use read::access::{
 pub use read::bucket::BucketInfo;
 pub use read::dir::{DirInfo, SubtreeTag};
 pub use read::filter::{Filter, Matcher, SizeTest};
-pub use read::find::{FindItem, FindPage, FindPosition, FindRequest};
+pub use read::find::{FindItem, FindPage, FindPosition, FindRequest, HeldBySnapshot, UncodedTest};
 pub use read::glob;
 pub use read::in_snapshot::{InSnapshot, OldVersionCount, snapshot_of};
 pub use read::info::{

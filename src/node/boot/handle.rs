@@ -10,7 +10,7 @@ use dfs_core::types::{ClusterId, Credentials, NodeId, SecretKey};
 use dfs_env::Env;
 use dfs_env::worker::Runner;
 use dfs_net::{Endpoint, LocalEndpoint};
-use dfs_proto::CallerInfo;
+use dfs_proto::{CallerInfo, ColdDir};
 use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -102,6 +102,12 @@ impl NodeHandle {
     /// Their file cannot be removed.
     pub async fn forget_first_buckets(&self) -> Result<()> {
         forget_first_buckets(&self.node.env, &self.node.local.data).await
+    }
+
+    /// Returns the directories whose cold files this node converts: those of the shards that it leads.
+    /// The list may be some seconds old.
+    pub fn cold_dirs(&self) -> Vec<ColdDir> {
+        self.node.meta.cold_dirs.lock().clone()
     }
 
     /// Returns the value of a setting of the cluster.

@@ -1,6 +1,7 @@
 //! Watches the buckets of the shards that this node leads. Narrows the authors of their documents when an
-//! account loses a group, and reports documents that do not work as health checks. In a cluster that
-//! tolerates more failures than the default, the same search finds the policies that survive fewer.
+//! account loses a group, and reports documents that do not work as health checks. The same search
+//! finds the directories whose cold files this node converts, and, in a cluster that tolerates more
+//! failures than the default, the policies that survive fewer.
 
 use crate::meta::component::Meta;
 use crate::replica::activity::Visits;
@@ -15,7 +16,8 @@ use dfs_core::types::{
 use dfs_env::worker::{Errors, Worker};
 use dfs_net::Peer;
 use dfs_proto::{
-    AdminStep, ClientResponse, HealthCheck, Mutation, Op, Severity, UserAccount, WeakPolicies,
+    AdminStep, ClientResponse, ColdDir, HealthCheck, Mutation, Op, Severity, UserAccount,
+    WeakPolicies,
 };
 use dfs_shard::read::{self, BucketState};
 use futures::{StreamExt, stream};
@@ -55,6 +57,7 @@ pub(crate) struct BucketWorker {
 #[derive(Default)]
 struct KnownBuckets {
     buckets: Vec<BucketState>,
+    cold_dirs: Vec<ColdDir>,
     weak_policies: Vec<(DfsPath, Redundancy)>,
     /// The applied index at its start; 0: the shard has yet to be searched.
     applied: u64,
@@ -82,6 +85,8 @@ impl Worker for BucketWorker {
                 self.visits.again(shard.id);
             }
         }
+        let cold_dirs = self.known.values().flat_map(|known| &known.cold_dirs);
+        *meta.cold_dirs.lock() = cold_dirs.cloned().collect();
         let mut checks = Vec::new();
         let mut changes = Vec::new();
         let table = meta.cluster.view().cluster.accounts.clone();
@@ -139,9 +144,11 @@ impl KnownBuckets {
         if applied != self.applied && began >= self.not_before {
             let search = move |view: &GroupView| {
                 let weak = failures.map(|it| read::weak_policies(view, it, WEAK_POLICIES_MAX));
-                Ok((read::buckets(view)?, weak.transpose()?.unwrap_or_default()))
+                let weak = weak.transpose()?.unwrap_or_default();
+                Ok((read::buckets(view)?, read::cold_dirs(view)?, weak))
             };
-            (self.buckets, self.weak_policies) = shard.read(ReadLevel::Stale, search).await?;
+            (self.buckets, self.cold_dirs, self.weak_policies) =
+                shard.read(ReadLevel::Stale, search).await?;
             self.applied = applied;
             let pause = SEARCH_TIME_DIVISOR * meta.env.clock.now().saturating_sub(began);
             self.not_before = began + pause.min(SEARCH_PAUSE_MAX);

@@ -30,6 +30,8 @@ pub(crate) struct Meta {
     pub(super) turns: Turns,
     /// The shards in which searches have found records of snapshots, by their ids. Only hints.
     pub(super) snapshot_records: Mutex<BTreeMap<(SnapshotId, u64), GroupId>>,
+    /// Those of the shards that this node leads, as `BucketWorker` has last found them.
+    pub(crate) cold_dirs: Mutex<Vec<dfs_proto::ColdDir>>,
     pub(super) user_watches: Semaphore,
     pub(super) admin_watches: Semaphore,
 }
@@ -53,6 +55,7 @@ impl Meta {
             lock_waiters: LockWaiters::default(),
             turns: Turns::default(),
             snapshot_records: Mutex::default(),
+            cold_dirs: Mutex::default(),
             user_watches: Semaphore::new(WATCHES_MAX),
             admin_watches: Semaphore::new(WATCHES_MAX),
         })

@@ -12,7 +12,7 @@
 //! - `locks`: serves the waiters for locks, and says who holds one; `lock_waiters`: their queues.
 //! - `watch`: the polls of watchers, and listings with the revision to watch from.
 //! - `locate`: the routes to shards and the owners of chunks.
-//! - `buckets`: watches the authors, owners and lifecycle runs of buckets.
+//! - `buckets`: watches the authors, owners and lifecycle runs of buckets, and finds cold directories.
 //! - `maintenance`: the background task that purges and expires records.
 
 pub(crate) mod buckets;

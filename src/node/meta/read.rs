@@ -1,6 +1,7 @@
 //! Handlers for client requests that read the namespace. Each reads through a [`UserView`], which
 //! checks the caller's permissions in the same state.
 
+mod conversion;
 mod lifecycle;
 mod quotas;
 pub(crate) mod ranges;

@@ -52,6 +52,10 @@ impl Node {
                 let quotas = self.meta.user_quotas(caller, user).await;
                 quotas.map(SpaceResponse::Quotas)
             }
+            SpaceRequest::Conversion(path) => {
+                let dir = self.meta.conversion(caller, path).await;
+                dir.map(SpaceResponse::Conversion)
+            }
             SpaceRequest::Freed => {
                 caller.ensure_admin("clean up the cluster")?;
                 let freed = self.repair.freed_by_all_nodes().await;

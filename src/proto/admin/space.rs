@@ -3,6 +3,7 @@
 
 use crate::admin::quota::{QuotaInfo, QuotaPage, UsageReport, UsageTotals};
 use crate::admin::redundancy::{StoredChunks, ToleratedFailures};
+use crate::change::conversion::ColdDir;
 use crate::change::op::UploadRef;
 use bytes::Bytes;
 use dfs_core::types::{
@@ -41,6 +42,8 @@ pub enum SpaceRequest {
     /// Returns the quota of a user. `None`: the caller's, or for an administrator those of all users.
     /// Any node serves it.
     UserQuotas(Option<String>),
+    /// Returns the state of a directory's conversion, to an administrator. Sent to its shard's leader.
+    Conversion(DfsPath),
 }
 
 /// How much a [`SpaceReport`] says.
@@ -64,6 +67,8 @@ pub enum SpaceResponse {
     Freed(Option<u64>),
     Quotas(Vec<QuotaInfo>),
     QuotaPage(QuotaPage),
+    /// `None`: the directory's own policy converts no cold files.
+    Conversion(Option<Box<ColdDir>>),
 }
 
 /// The space of the cluster. `None` is unknown, or not asked for.

@@ -5,6 +5,7 @@ use crate::admin::quota::{QuotaInfo, QuotaPage};
 use crate::admin::space::{Detail, SpaceReport, SpaceRequest, SpaceResponse, UploadPage};
 use crate::admin::status;
 use crate::call::table::{ClientCall, calls};
+use crate::change::conversion::ColdDir;
 use crate::change::lease::{FileLocation, LeaseOp, LockScope};
 use crate::change::lookup::{Recollection, RequestId, Scope};
 use crate::change::multipart::{MultipartQuery, MultipartResponse, PartsPage, UploadsPage};
@@ -170,6 +171,7 @@ calls! {
     Quotas(path: DfsPath) -> Vec<QuotaInfo> { Quotas(quotas) => quotas }
     QuotasBelow { path: DfsPath, from: Option<Bytes> } -> QuotaPage { QuotaPage(page) => page }
     UserQuotas(user: Option<String>) -> Vec<QuotaInfo> { Quotas(quotas) => quotas }
+    Conversion(path: DfsPath) -> Option<Box<ColdDir>> { Conversion(dir) => dir }
 }
 
 calls! {

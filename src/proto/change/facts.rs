@@ -241,7 +241,9 @@ impl Op {
                 AdminStep::RestoreHiddenDir { .. } => {
                     at(path, R::Changed, Space::Needed, Audit::IfDenied)
                 }
-                AdminStep::RecordRun { .. } => of_settings(path, Audit::IfDenied),
+                AdminStep::RecordRun { .. } | AdminStep::RecordConversion { .. } => {
+                    of_settings(path, Audit::IfDenied)
+                }
                 AdminStep::SetCeilings { .. }
                 | AdminStep::NarrowAuthor(_)
                 | AdminStep::CopyDocument { .. }

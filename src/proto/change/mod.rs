@@ -1,5 +1,6 @@
 //! The operations that change the namespace, and their results.
 
+pub(crate) mod conversion;
 pub(crate) mod data;
 pub(crate) mod facts;
 pub(crate) mod lease;

@@ -222,9 +222,10 @@ fn of_space(space: &SpaceRequest) -> RequestFacts<'_> {
     match space {
         // A key with a prefix gets only the capacity, and the quota of its own user.
         R::Report(_) | R::UserQuotas(_) => admin_query(KeyAccess::Read),
-        R::Uploads { under: path, .. } | R::Quotas(path) | R::QuotasBelow { path, .. } => {
-            request(CallKind::Admin, KeyAccess::Read, dir(path))
-        }
+        R::Uploads { under: path, .. }
+        | R::Quotas(path)
+        | R::QuotasBelow { path, .. }
+        | R::Conversion(path) => request(CallKind::Admin, KeyAccess::Read, dir(path)),
         R::Abort { .. } => admin_change(KeyAccess::WriteAll),
         R::Freed => admin_query(KeyAccess::WriteAll),
     }

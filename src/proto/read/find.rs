@@ -5,7 +5,7 @@ use crate::read::info::EntryInfo;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::DEPTH_MAX;
-use dfs_core::types::{DfsPath, FileId, Name, RouteKey};
+use dfs_core::types::{DfsPath, Extension, FileId, Name, Redundancy, RouteKey};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -28,6 +28,27 @@ pub struct FindRequest {
     /// Instead of the filter: match what anyone can read or list, including `dir` and deleted files. Each
     /// match has attributes, with its [`PublicActions`](crate::PublicActions).
     pub public: bool,
+    /// Besides the filter: match only the files that are still to be erasure coded.
+    pub uncoded: Option<UncodedTest>,
+}
+
+/// Selects the files that a conversion may gain from. With attributes, those that a snapshot holds have
+/// [`HeldBySnapshot`]. It is ignored below `.snap`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UncodedTest {
+    pub code: Redundancy,
+    /// A file matches if at least this many of its bytes lack the code.
+    pub bytes_min: u32,
+    /// The depth of the directory that sets the code. A deeper one with a redundancy is not entered.
+    pub policy_depth: u32,
+}
+
+/// Marks a match of an [`UncodedTest`] whose chunks a snapshot would keep. It is never stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldBySnapshot;
+
+impl Extension for HeldBySnapshot {
+    const TAG: u16 = 232;
 }
 
 /// The first entry that a search tests, as a path relative to its directory; empty: the beginning.
@@ -69,6 +90,7 @@ impl FindRequest {
             attrs: false,
             limit: 0,
             public: false,
+            uncoded: None,
         }
     }
 

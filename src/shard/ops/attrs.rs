@@ -20,7 +20,7 @@ use dfs_core::types::{
     DfsPath, DirOrigin, Inode, Kind, Policy, PolicyAction, Precondition, QuotaChange, Timestamp,
     Versioning,
 };
-use dfs_proto::{AdminStep, AttrChanges, Effect, LifecycleRecord, OpOutput};
+use dfs_proto::{AdminStep, AttrChanges, ConversionRecord, Effect, LifecycleRecord, OpOutput};
 
 /// Applies `Op::SetAttrs`.
 pub(crate) fn set_attrs(
@@ -109,7 +109,7 @@ pub(crate) fn set_policy(
         (policy.versioning, record.settings.custodian) =
             tree::configure(batch, caller, location.as_ref(), &found.entry, wanted)?;
     }
-    if policy.redundancy != old.redundancy {
+    if (policy.redundancy, policy.coding) != (old.redundancy, old.coding) {
         let denial = Reason::OnlyAdminSetsRedundancy;
         authorize_admin(batch, caller, location.as_ref(), &found.entry, denial)?;
     }
@@ -198,16 +198,39 @@ pub(crate) fn administer(
             let has_rules = record.settings.document(DocumentKind::Lifecycle).is_some();
             let is_current = has_rules && record.attrs.extensions.get() == *old;
             if is_current {
-                // Clients do not see this field, so neither a watch nor a cache learns of it.
                 record.attrs.extensions.set(new);
-                let hash = batch.set_dir(inode, Some(record))?;
-                checksum::propagate(batch, inode, DirDelta::checksum(hash))?;
+                store_hidden_fields(batch, inode, record)?;
+            }
+            return Ok(found.entry.output(effect(is_current)));
+        }
+        AdminStep::RecordConversion { policy, old, new } => {
+            if dfs_core::codec::encoded_len(&**new) > ConversionRecord::BYTES_MAX {
+                return reject(Reason::Invalid(Invalid::Payload));
+            }
+            let stored: Option<ConversionRecord> = record.attrs.extensions.get();
+            let is_current =
+                record.settings.policy.cold() == Some(*policy) && stored.as_ref() == old.as_deref();
+            if is_current {
+                record.attrs.extensions.set(&**new);
+                store_hidden_fields(batch, inode, record)?;
             }
             return Ok(found.entry.output(effect(is_current)));
         }
     }
     let is_changed = change_dir(batch, caller, location, inode, record)?;
     Ok(found.entry.output(effect(is_changed)))
+}
+
+/// Stores a record that differs only in fields that clients do not see. Neither a watch nor a cache
+/// learns of it.
+fn store_hidden_fields(
+    batch: &mut WriteBatch<'_>,
+    inode: Inode,
+    record: DirRecord,
+) -> StepResult<()> {
+    let hash = batch.set_dir(inode, Some(record))?;
+    checksum::propagate(batch, inode, DirDelta::checksum(hash))?;
+    Ok(())
 }
 
 /// Applies `Op::SetQuota`. A limit may be below the usage.
@@ -287,6 +310,9 @@ pub(crate) fn change_dir(
     let rules = DocumentKind::Lifecycle;
     if before.settings.document(rules) != record.settings.document(rules) {
         record.attrs.extensions.take::<LifecycleRecord>();
+    }
+    if before.settings.policy.cold() != record.settings.policy.cold() {
+        record.attrs.extensions.take::<ConversionRecord>();
     }
     let old_xattrs = before.attrs.xattrs;
     if before.inherited() != record.inherited() {

@@ -8,7 +8,9 @@ use crate::ops::access;
 use crate::ops::writable::{self, WriteRequest};
 use crate::quotas::enforce::ensure_upload_fits;
 use crate::schema::keys;
-use crate::schema::records::{GrantedTtl, Header, Reach, Released, Upload, decode, encode};
+use crate::schema::records::{
+    ForConversion, GrantedTtl, Header, Reach, Released, Upload, decode, encode,
+};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::checksum;
@@ -90,6 +92,9 @@ pub(crate) fn reserve_at(
     if stored.is_none() && caller.user.author() != row.user {
         row.extensions.set(&ChargedTo(caller.user.author()));
     }
+    if stored.is_none() && caller.user.role == dfs_access::Role::Node && settings.cold.is_some() {
+        row.extensions.set(&ForConversion);
+    }
     let key = keys::upload(location.parent, &location.name, id);
     let old = stored.as_ref().map(|stored| &stored.raw);
     set_row(batch, key, old, Some(&row), location.scope())?;
@@ -102,6 +107,7 @@ pub(crate) fn reserve_at(
         },
         chunk_bytes: settings.chunk_bytes,
         redundancy: settings.redundancy,
+        coded_bytes_min: settings.coded_bytes_min,
         compression: settings.compression,
     };
     Ok(output(effect))

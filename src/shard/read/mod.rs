@@ -41,6 +41,7 @@ mod walks;
 
 pub use background::buckets::{BucketState, buckets};
 pub use background::changes::changes_due;
+pub use background::counted_dirs::{cold_dir, cold_dirs};
 pub use background::due::{
     Due, VersionsWalk, deletions_due, dirs_due, has_retentions, history_due, is_own, leases_due,
     pins_due, released_due, retained_due, retentions_due, uploads_due,

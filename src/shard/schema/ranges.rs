@@ -15,7 +15,7 @@ use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{
     Attrs, Extension, GroupId, Inode, Name, NameRange, RecursiveStats, Timestamp,
 };
-use dfs_proto::LifecycleRecord;
+use dfs_proto::{ConversionRecord, LifecycleRecord};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 
@@ -241,6 +241,7 @@ impl DirRecord {
         self.attrs.extensions.take::<VersionStats>();
         self.attrs.extensions.take::<Division>();
         self.attrs.extensions.take::<LifecycleRecord>();
+        self.attrs.extensions.take::<ConversionRecord>();
         self.attrs.extensions.take::<RecordedCopies>();
         self.attrs
     }

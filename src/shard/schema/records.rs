@@ -375,6 +375,15 @@ impl Extension for GrantedTtl {
     const TAG: u16 = 82;
 }
 
+/// Marks an upload by which the cluster converts a cold file. Its bytes count for no quota, because the
+/// file's do, and a conversion must not fail the writes of users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForConversion;
+
+impl Extension for ForConversion {
+    const TAG: u16 = 92;
+}
+
 /// A removed entry whose records are not purged yet. Its name is in the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deleted {

@@ -1,7 +1,7 @@
 //! Pure: what each record counts against quotas, and for which user.
 
 use crate::schema::multipart::PartDetails;
-use crate::schema::records::{DirRecord, Entry, OldVersion, Upload};
+use crate::schema::records::{DirRecord, Entry, ForConversion, OldVersion, Upload};
 use dfs_core::types::{Attrs, ChargedTo, DirOrigin, Extension, FileInfo, Kind, Uid, Usage};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -84,9 +84,13 @@ impl Upload {
     /// Returns the usage of an upload, or of one of its parts. Gaps do not count.
     pub(crate) fn charge(&self) -> (Uid, Usage) {
         let holes = self.pages.map_or(0, |pages| pages.hole_bytes());
+        let mut bytes = self.size.saturating_sub(holes);
+        if self.extensions.contains::<ForConversion>() {
+            bytes = 0;
+        }
         let usage = Usage {
             uploads: (!self.extensions.contains::<PartDetails>()).into(),
-            ..Usage::of_staged(self.size.saturating_sub(holes).into())
+            ..Usage::of_staged(bytes.into())
         };
         let charged = self.extensions.get();
         (charged.map_or(self.user, |ChargedTo(user)| user), usage)

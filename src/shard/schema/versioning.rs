@@ -96,6 +96,8 @@ pub struct VersionStats {
     pub admin_dirs: u64,
     /// Directories with documents.
     pub buckets: u64,
+    /// Directories whose own policy converts cold files.
+    pub cold_dirs: u64,
     /// What quotas count beyond the entries: old versions, marker rows and uploads.
     pub unlisted: Usage,
 }
@@ -132,6 +134,7 @@ impl VersionStats {
             locked: self.locked.wrapping_add(other.locked),
             admin_dirs: self.admin_dirs.wrapping_add(other.admin_dirs),
             buckets: self.buckets.wrapping_add(other.buckets),
+            cold_dirs: self.cold_dirs.wrapping_add(other.cold_dirs),
             unlisted: self.unlisted + other.unlisted,
         }
     }
@@ -143,6 +146,7 @@ impl VersionStats {
             locked: self.locked.wrapping_neg(),
             admin_dirs: self.admin_dirs.wrapping_neg(),
             buckets: self.buckets.wrapping_neg(),
+            cold_dirs: self.cold_dirs.wrapping_neg(),
             unlisted: -self.unlisted,
         }
     }
@@ -154,6 +158,7 @@ impl DirRecord {
         let own = VersionStats {
             admin_dirs: self.settings.has_admin_setting().into(),
             buckets: self.settings.documents.is_some().into(),
+            cold_dirs: self.settings.policy.cold().is_some().into(),
             ..VersionStats::default()
         };
         self.version_stats().plus(own)

@@ -1,5 +1,6 @@
 //! Tests uploads: staging, the write that consumes them, aborts and expiry.
 
+mod cold;
 mod multipart;
 mod redundancy;
 

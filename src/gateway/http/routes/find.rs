@@ -84,6 +84,7 @@ impl FindQuery {
             attrs: true,
             limit,
             public: false,
+            uncoded: None,
         })
     }
 }

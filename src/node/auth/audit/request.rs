@@ -65,6 +65,7 @@ fn action(request: &ClientRequest) -> Action {
         R::Space(SpaceRequest::Quotas(_)) => named("quota get"),
         R::Space(SpaceRequest::QuotasBelow { .. }) => named("quota ls"),
         R::Space(SpaceRequest::UserQuotas(user)) => named("quota get").with(json!({"user": user})),
+        R::Space(SpaceRequest::Conversion(_)) => named("policy get"),
         R::Space(SpaceRequest::Freed) => named("gc"),
         R::Space(SpaceRequest::Uploads { .. }) => named("upload ls"),
         R::Space(SpaceRequest::Abort { upload, .. }) => {
@@ -169,6 +170,7 @@ fn change(op: &Op) -> Action {
             AdminStep::ReleaseFields(_) => Action::act("policy release", json!(null)),
             AdminStep::RestoreHiddenDir { .. } => named("restore hidden directory"),
             AdminStep::RecordRun { .. } => named("lifecycle run"),
+            AdminStep::RecordConversion { .. } => named("conversion run"),
         },
         Op::Link { .. } => named("link"),
         Op::Undelete { .. } => named("undelete"),

@@ -1,9 +1,10 @@
 //! The steps that only an administrator takes on a directory.
 
+use crate::change::conversion::ConversionRecord;
 use crate::change::op::attrs::AttrChanges;
 use crate::change::policy::LifecycleRecord;
 use dfs_access::{Document, DocumentKind, PolicyFields, User};
-use dfs_core::types::{Ceilings, DirOrigin};
+use dfs_core::types::{Ceilings, ColdPolicy, DirOrigin};
 use serde::{Deserialize, Serialize};
 
 /// What [`Op::Administer`](crate::Op::Administer) does to a directory.
@@ -30,5 +31,11 @@ pub enum AdminStep {
     RestoreHiddenDir {
         attrs: AttrChanges,
         origin: DirOrigin,
+    },
+    /// Replaces the record of its conversion. Changes nothing unless it still has `policy` and `old`.
+    RecordConversion {
+        policy: ColdPolicy,
+        old: Option<Box<ConversionRecord>>,
+        new: Box<ConversionRecord>,
     },
 }

@@ -1,9 +1,6 @@
-//! Pure: finds the buckets of a shard. It reads only the entries of directories that have one below them.
+//! Pure: finds the buckets of a shard.
 
-use crate::read::paths::dir_path;
-use crate::read::records::{dir_record, header};
-use crate::schema::keys;
-use crate::schema::records::{Entry, decode};
+use crate::read::background::counted_dirs::counted_dirs;
 use dfs_access::{Bucket, DocumentKind, User};
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, FileId, Uid};
@@ -29,24 +26,9 @@ pub struct BucketState {
 /// # Errors
 /// `busy` while the shard is frozen; `corrupt` for a corrupt record.
 pub fn buckets(view: &dyn KeyspaceRead) -> Result<Vec<BucketState>> {
-    let header = header(view)?;
     let mut found = Vec::new();
-    let mut dirs = vec![header.root];
-    while let Some(inode) = dirs.pop() {
-        let record = dir_record(view, inode)?;
-        if record.version_stats().buckets > 0 {
-            let rows = keys::rows_of(keys::ENTRIES, inode);
-            view.scan(&rows, keys::after(&rows).as_deref(), &mut |_, row| {
-                if let Entry::Dir { inode, .. } = decode(row)? {
-                    dirs.push(inode);
-                }
-                Ok(true)
-            })?;
-        }
-        if let Some(documents) = &record.settings.documents
-            && !header.is_range_of(inode)
-            && let Some(path) = dir_path(view, inode)?
-        {
+    for (path, record) in counted_dirs(view, |stats| stats.buckets)? {
+        if let Some(documents) = &record.settings.documents {
             let owner = record.attrs.uid;
             let runs = record.attrs.extensions.get::<LifecycleRecord>();
             let mut authors =

@@ -1,6 +1,7 @@
 //! Pure: the scans of a node's background work.
 //!
 //! - `buckets`: the directories with documents.
+//! - `counted_dirs`: finds those, and the directories whose cold files are converted.
 //! - `due`, `changes`: find work for maintenance tasks.
 //! - `references`: the chunks that the shard refers to.
 //! - `space`: what holds the content of the shard.
@@ -9,6 +10,7 @@
 
 pub(super) mod buckets;
 pub(super) mod changes;
+pub(super) mod counted_dirs;
 pub(super) mod due;
 pub(super) mod references;
 pub(super) mod space;

@@ -4,6 +4,7 @@
 use crate::read::decisions::PathAccess;
 use crate::read::listing::list::{bare_info, listed_bytes, listing_action, page_limit};
 use crate::read::listing::public::{public_dir, public_file, scan_with_trash};
+use crate::read::listing::uncoded;
 use crate::read::paths::{ListedDir, UserView, dir_info, inside};
 use crate::read::records::{dir_record, header, interval_at};
 use crate::schema::keys;
@@ -184,7 +185,8 @@ impl<'a> Search<'a> {
             return Ok(None);
         }
         let uses_totals = may_see_totals && self.can_use_totals(inode, record);
-        if uses_totals && self.has_no_matches(record) {
+        if uses_totals && self.has_no_matches(record) || uncoded::skips(self.request, path, record)
+        {
             return Ok(None);
         }
         let depth = path.depth();
@@ -374,10 +376,12 @@ impl<'a> Search<'a> {
         match entry {
             _ if !is_candidate && !descends => {}
             Entry::File { .. } if self.request.public => self.visit_public(dir, key, entry)?,
-            Entry::File { file, .. } => {
+            Entry::File { mut file, .. } => {
+                let work = &mut self.work;
                 if self
                     .matcher
                     .matches_record(file.kind(), file.size, Some(&file.attrs))
+                    && uncoded::test(self.view, &self.header, self.request, &mut file, work)?
                 {
                     let path = dir.path_of(key)?;
                     let access = seen.at(path.as_str(), &dir.ancestors);

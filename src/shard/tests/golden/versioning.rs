@@ -100,6 +100,7 @@ fn versioning_record_encoding_is_stable() {
     fields.set(&VersionStats {
         admin_dirs: 3,
         buckets: 4,
+        cold_dirs: 7,
         unlisted: Usage::of_versions(9),
         markers: 5,
         locked: 6,
