@@ -153,7 +153,7 @@ mod tree;
 mod upload;
 mod version;
 
-pub use admin::rewrite::{RewriteOptions, RewriteReport};
+pub use admin::rewrite::{ColdConverter, ConverterHost, RewriteOptions, RewriteReport};
 pub use api::error::{as_conflict, ends_tree, lacks_permission, needs_walk};
 pub use api::options::cancellation::Cancellation;
 pub use api::options::configured::load_identity;
@@ -246,6 +246,7 @@ pub use dfs_proto::{
 pub use dfs_proto::{AdminStep, LifecycleInfo, LifecycleRecord, ScanPage, ScheduleSetting};
 pub use dfs_proto::{BucketInfo, NewPublicAcl, key_id};
 pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope, NewKey};
+pub use dfs_proto::{ColdDir, ConversionCounts, ConversionRecord};
 pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};
 pub use dfs_proto::{
     CopyFailure, DirSnapshots, ScheduleInfo, SnapshotAttrs, SnapshotInfo, SnapshotStep,

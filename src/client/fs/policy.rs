@@ -3,10 +3,12 @@
 use crate::api::options::OpIds;
 use crate::api::report::ChangeReport;
 use crate::client::Fs;
+use crate::rpc::call::Destination;
 use crate::rpc::change::ChangeRequest;
-use dfs_core::error::Result;
+use dfs_core::error::{Code, Result};
 use dfs_core::types::{Ceilings, DfsPath, Policy};
-use dfs_proto::{AdminStep, Op};
+use dfs_proto::call::client as call;
+use dfs_proto::{AdminStep, ColdDir, Op};
 
 impl Fs<'_> {
     /// Sets those fields of a directory's policy that are `Some` in `set`. With `reset`, the others
@@ -55,6 +57,36 @@ impl Fs<'_> {
         let mut change = policy_request(path, set, reset).under(ids, "");
         change.allows_lower_tolerance = true;
         self.send_policy(change).await
+    }
+
+    /// Returns the state of the conversion of cold files that a directory's own policy asks for, if any.
+    ///
+    /// # Errors
+    /// `denied` unless the user is an administrator. Otherwise as [`stat`](Fs::stat).
+    pub async fn conversion(self, dir: &DfsPath) -> Result<Option<ColdDir>> {
+        let request = call::Conversion(dir.clone());
+        let found = self.rpc.call(Destination::Path(dir.into()), request).await;
+        Ok(found.map_err(|error| error.at(dir))?.map(|dir| *dir))
+    }
+
+    /// Like [`conversion`](Fs::conversion), for the directory that sets the redundancy at `path`, given
+    /// the [`policies`](Fs::policies) there. `None` too in a snapshot, and if the user may not see it.
+    pub async fn conversion_at(
+        self,
+        path: &DfsPath,
+        policies: &[(DfsPath, Policy)],
+    ) -> Result<Option<ColdDir>> {
+        // A request that is denied would be audited.
+        let may_ask = !path.is_snapshot_path() && self.rpc.with_hello(|hello| hello.admin);
+        match policies.iter().rfind(|(_, own)| own.redundancy.is_some()) {
+            Some((dir, own)) if may_ask && own.cold().is_some() => {
+                match self.conversion(dir).await {
+                    Err(error) if error.code == Code::Denied => Ok(None),
+                    found => found,
+                }
+            }
+            _ => Ok(None),
+        }
     }
 
     async fn send_policy(self, change: ChangeRequest) -> Result<ChangeReport> {

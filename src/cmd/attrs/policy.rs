@@ -4,7 +4,7 @@ use crate::args::globals::{OpFlag, ReadFlag};
 use crate::args::paths;
 use crate::attrs::policy_apply;
 use crate::output::error::{Outcome, print_note};
-use crate::output::policy::render_policy;
+use crate::output::policy::{render_conversion, render_policy};
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::operands::items::show_changed;
@@ -13,12 +13,14 @@ use clap::{Subcommand, value_parser};
 use dfs_client::Client;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::VERSIONS_MAX;
-use dfs_core::types::{Compression, DfsPath, Policy, ReadLevel, Redundancy};
+use dfs_core::types::{Coding, Compression, DfsPath, Policy, ReadLevel, Redundancy};
 use dfs_json::VersioningChange;
 use dfs_json::admin::policy::{
     PolicyJson, describe_change, effective_settings, is_versioned, never_coded,
 };
-use dfs_json::admin::policy_change::{parse_chunk_size, parse_inline_size, parse_upload_ttl};
+use dfs_json::admin::policy_change::{
+    ensure_coding_fits, parse_chunk_size, parse_ec_min_size, parse_inline_size, parse_positive_ms,
+};
 use dfs_json::values::parse_ms;
 
 const SET_EXAMPLES: &str = "\
@@ -30,6 +32,9 @@ dfs policy set /docs --keep-versions 50 --keep-for 90d
 
 # Store new files in 1.5 times their size on six nodes, and compress them
 dfs policy set /archive --ec 4+2 --compress
+
+# Replicate new files, and erasure code those that were not modified for 30 days
+dfs policy set /data --ec 4+2 --after 30d
 
 # Keep every version, also of removed files
 dfs policy set /projects --versioning enabled
@@ -83,6 +88,8 @@ enum PolicyVerb {
         path: String,
     },
     /// Show the settings in effect at a path, and where each comes from
+    ///
+    /// Where --after is set, an administrator also sees the latest run that converts cold files.
     #[command(after_help = GET_EXAMPLES)]
     Get {
         #[command(flatten)]
@@ -102,6 +109,14 @@ struct Fields {
     /// Erasure code new content on K+M nodes, of which M may fail (K: 2 to 14; M: 1 to 4)
     #[arg(long, value_name = "K+M", value_parser = parse_code)]
     ec: Option<Redundancy>,
+    /// With --ec: replicate files and chunks below this size, since reading a coded one takes K seeks
+    /// (default and minimum: K times 64KiB; at most 16MiB)
+    #[arg(long, value_name = "SIZE", value_parser = parse_ec_min_size)]
+    ec_min_size: Option<u32>,
+    /// With --ec: store M+1 copies of new content, and let the cluster convert the files that were
+    /// not modified for this long
+    #[arg(long, value_name = "DUR", value_parser = parse_positive_ms)]
+    after: Option<u64>,
     /// Compress new content with zstd where that saves 20 %
     #[arg(long, conflicts_with = "no_compress")]
     compress: bool,
@@ -127,7 +142,7 @@ struct Fields {
     #[arg(long, value_name = "SIZE", value_parser = parse_inline_size)]
     inline_size: Option<u64>,
     /// Keep the chunks of an interrupted upload for this long
-    #[arg(long, value_name = "DUR", value_parser = parse_upload_ttl)]
+    #[arg(long, value_name = "DUR", value_parser = parse_positive_ms)]
     upload_ttl: Option<u64>,
     /// Keep all versions, also of removed files, until they are erased. It can be suspended, but not
     /// turned off
@@ -161,6 +176,10 @@ impl From<Fields> for Policy {
         let compress = fields.compress.then_some(Compression::Zstd);
         Policy {
             redundancy: fields.replicas.or(fields.ec),
+            coding: Coding {
+                bytes_min: fields.ec_min_size,
+                after_ms: fields.after,
+            },
             compression: compress.or(fields.no_compress.then_some(Compression::Off)),
             keep_versions: fields.keep_versions,
             keep_for_ms: fields.keep_for,
@@ -187,6 +206,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             let path = DfsPath::parse(&path)?;
             let versioning = fields.versioning_change();
             let mut set = Policy::from(*fields);
+            ensure_coding_fits(&set)?;
             set.versioning = versioning.apply_to(None)?;
             if set == Policy::default() && !reset {
                 let error = Error::usage("no setting was given");
@@ -222,23 +242,29 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             show_changed(cx, &path, None, &changed)
         }
         PolicyVerb::Apply(args) => policy_apply::run(args, cx).await,
-        PolicyVerb::Get { read, path } => {
-            let path = DfsPath::parse(&path)?;
-            let policies = cx
-                .connect()
-                .await?
-                .fs()
-                .policies(&path, read.level())
-                .await?;
-            let settings = effective_settings(&policies);
-            if cx.json() {
-                cx.out.json(&PolicyJson::new(&path, &settings))
-            } else {
-                cx.out.text(render_policy(&settings))?;
-                note_unused_limits(cx, &path, &policies)
-            }
-        }
+        PolicyVerb::Get { read, path } => get(&DfsPath::parse(&path)?, read.level(), cx).await,
     }
+}
+
+async fn get(path: &DfsPath, level: ReadLevel, cx: &Context) -> Outcome {
+    let client = cx.connect().await?;
+    let policies = client.fs().policies(path, level).await?;
+    let settings = effective_settings(&policies);
+    // Only the leader tells, and a weaker read must work without one.
+    let mut conversion = None;
+    if level == ReadLevel::Linearizable {
+        conversion = client.fs().conversion_at(path, &policies).await?;
+    }
+    if cx.json() {
+        return cx
+            .out
+            .json(&PolicyJson::new(path, &settings).with_conversion(conversion));
+    }
+    cx.out.text(render_policy(&settings))?;
+    if let Some(dir) = conversion {
+        cx.out.text(render_conversion(&dir.into()))?;
+    }
+    note_unused_limits(cx, path, &policies)
 }
 
 fn note_unused_limits(cx: &Context, path: &DfsPath, policies: &[(DfsPath, Policy)]) -> Outcome {

@@ -27,6 +27,7 @@ dfs policy apply --compress /logs";
 /// this command, and the files stay in use. A file gets a new ETag, and keeps its content, attributes
 /// and times. Snapshots, old versions and the trash keep their chunks. Locked files are skipped, and
 /// so are those of other users unless you are an administrator. To resume, run it again.
+/// Under `policy set --after`, only the cold files get the erasure code, and coded ones keep it.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

@@ -2,8 +2,9 @@
 
 use crate::output::table::Table;
 use crate::output::text::Escaped;
+use dfs_core::config::units::human_size;
 use dfs_core::types::DfsPath;
-use dfs_json::admin::policy::{PolicySetting, value_text};
+use dfs_json::admin::policy::{ConversionJson, PolicySetting, value_text};
 
 /// Renders the settings as a table, with values that `policy set` accepts.
 pub fn render_policy(settings: &[PolicySetting<'_>]) -> Table {
@@ -14,6 +15,33 @@ pub fn render_policy(settings: &[PolicySetting<'_>]) -> Table {
         table.row(vec![setting.flag.to_owned(), value, from.to_string()]);
     }
     table
+}
+
+/// Renders the latest run of a conversion, as lines that follow that table.
+pub fn render_conversion(run: &ConversionJson) -> String {
+    let path = Escaped::always(&run.path);
+    let mut text = format!("\nconversion of cold files in {path}: {}", run.state);
+    let Some(time) = &run.time else {
+        return text + "\n";
+    };
+    text += &format!(
+        " at {time}\n  this run: {} converted ({}), {} locked, {} in snapshots, {} changed meanwhile, \
+         {} failed\n  all runs: {} converted ({})\n",
+        run.converted,
+        human_size(run.bytes),
+        run.locked,
+        run.in_snapshots,
+        run.conflicts,
+        run.failed,
+        run.total_converted,
+        human_size(run.total_bytes),
+    );
+    for (label, why) in [("paused because", &run.pause), ("first error", &run.error)] {
+        if let Some(why) = why {
+            text += &format!("  {label}: {}\n", Escaped::always(why));
+        }
+    }
+    text
 }
 
 #[cfg(test)]

@@ -3,7 +3,8 @@
 //!
 //! A value is a number of milliseconds, bytes or items, or 1 for yes and 0 for no. Those of files
 //! are fields of the policy of `/`. The others are in the root group's cluster record, and override
-//! each node's own. A node has no value of its own for a yes/no setting or `lifecycle_day`.
+//! each node's own. A node has no value of its own for a yes/no setting, `lifecycle_day` or
+//! `conversion_rate`.
 
 use crate::config::units::{exact_duration, exact_size, parse_duration, parse_size};
 use crate::config::values::{count, millis, yes_or_no};
@@ -76,6 +77,7 @@ settings! {
     LifecycleDay: "lifecycle_day", Milliseconds, DAY;
     Delegations: "delegations", Boolean, 1;
     HttpEnrollment: "http_enrollment", Boolean, 0;
+    ConversionRate: "conversion_rate", Bytes, l::CONVERSION_RATE_DEFAULT;
 }
 
 /// What a setting's number counts.
@@ -141,6 +143,7 @@ impl Setting {
             Setting::KeepVersions => (0..=l::VERSIONS_MAX.into(), LIMIT),
             Setting::Grace | Setting::KeepFor => (0..=u64::MAX, LIMIT),
             Setting::UploadTtl => (MINUTE..=u64::MAX, "uploads would expire while they run"),
+            Setting::ConversionRate => (l::MIB..=u64::MAX, "cold files would never be converted"),
             Setting::LifecycleDay => (SECOND..=DAY, "it only shortens a day for tests"),
             Setting::EncryptedDisks
             | Setting::S3PublicWrites
@@ -352,7 +355,8 @@ mod tests {
     fn every_number_is_a_key_of_the_settings_file_and_every_default_reads_back() {
         for setting in Setting::ALL {
             let is_key = KEYS.iter().any(|(_, name, _)| *name == setting.name());
-            let is_shared = setting.unit() == Unit::Boolean || setting == Setting::LifecycleDay;
+            let is_shared = setting.unit() == Unit::Boolean
+                || matches!(setting, Setting::LifecycleDay | Setting::ConversionRate);
             assert_eq!(is_key, !is_shared);
             let default = setting.default_value();
             assert_eq!(setting.parse(&setting.format(default)), Ok(default));

@@ -1,9 +1,10 @@
 //! Pure: the settings in effect at a path with their origins, and what a change of a policy does.
 
 use crate::entry::versioning::VersioningJson;
+use crate::timestamp::Time;
 use crate::view::json_view;
 use PolicyValue::{Bytes, Choice, Count, Flag, Milliseconds, Text};
-use dfs_client::RewriteReport;
+use dfs_client::{ColdDir, RewriteReport};
 use dfs_core::config::units::{exact_duration, exact_size};
 use dfs_core::types::{Ceilings, Compression, DfsPath, Policy, Versioning};
 use serde::Serialize;
@@ -12,6 +13,8 @@ use std::time::Duration;
 use utoipa::ToSchema;
 
 const RETAIN_FOR: &str = "retain-for";
+const EC_MIN_SIZE: &str = "ec-min-size";
+const AFTER: &str = "after";
 /// The settings that have no effect in a versioned tree.
 const VERSION_LIMITS: [&str; 3] = ["keep-versions", "keep-for", "max-versions"];
 
@@ -64,6 +67,72 @@ pub struct PolicyJson<'a> {
     #[schema(value_type = String)]
     path: &'a DfsPath,
     policy: BTreeMap<String, &'a PolicySetting<'a>>,
+    /// Only for an administrator, and where `after_ms` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conversion: Option<ConversionJson>,
+}
+
+/// The latest run that converts the cold files below a directory.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Conversion)]
+pub struct ConversionJson {
+    /// The directory that sets the policy.
+    pub path: String,
+    /// `pending` before the first run has reported, then `running`, `paused` or `complete`.
+    pub state: &'static str,
+    /// When the run has last reported, in RFC 3339.
+    pub time: Option<String>,
+    /// Why the run is paused.
+    pub pause: Option<String>,
+    /// The entries that it has read.
+    pub scanned: u64,
+    pub converted: u64,
+    pub bytes: u64,
+    /// Files that were skipped for a lock, a retention or a legal hold.
+    pub locked: u64,
+    /// Files that were skipped because a snapshot holds their content.
+    pub in_snapshots: u64,
+    /// Files that changed meanwhile.
+    pub conflicts: u64,
+    pub failed: u64,
+    /// The first of those failures.
+    pub error: Option<String>,
+    /// The files that all runs under this policy have converted.
+    pub total_converted: u64,
+    pub total_bytes: u64,
+}
+
+impl From<ColdDir> for ConversionJson {
+    fn from(dir: ColdDir) -> ConversionJson {
+        let state = match &dir.record {
+            None => "pending",
+            Some(record) if record.position.is_none() => "complete",
+            Some(record) if record.pause.is_some() => "paused",
+            Some(_) => "running",
+        };
+        let time = dir
+            .record
+            .as_ref()
+            .map(|record| Time::exact(record.at).to_string());
+        let record = dir.record.unwrap_or_default();
+        let counts = record.counts;
+        ConversionJson {
+            path: dir.path.to_string(),
+            state,
+            time,
+            pause: record.pause,
+            scanned: counts.scanned,
+            converted: counts.converted,
+            bytes: counts.bytes,
+            locked: counts.locked,
+            in_snapshots: counts.in_snapshots,
+            conflicts: counts.conflicts,
+            failed: counts.failed,
+            error: record.failure,
+            total_converted: record.total_files,
+            total_bytes: record.total_bytes,
+        }
+    }
 }
 
 impl<'a> PolicyJson<'a> {
@@ -76,7 +145,17 @@ impl<'a> PolicyJson<'a> {
             (setting.flag.replace('-', "_") + suffix, setting)
         });
         let policy = keyed.collect();
-        PolicyJson { path, policy }
+        PolicyJson {
+            path,
+            policy,
+            conversion: None,
+        }
+    }
+
+    /// Adds the state of the conversion of cold files.
+    pub fn with_conversion(self, dir: Option<ColdDir>) -> Self {
+        let conversion = dir.map(ConversionJson::from);
+        PolicyJson { conversion, ..self }
     }
 }
 
@@ -91,6 +170,7 @@ pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'
             .map(|(dir, _)| dir);
         PolicySetting { flag, value, from }
     };
+    let redundancy = now.for_cold_files().redundancy;
     let compression = match now.compression {
         Compression::Off => "off",
         Compression::Zstd => "zstd",
@@ -117,9 +197,12 @@ pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'
         setting("upload-ttl", Milliseconds(now.upload_ttl_ms), |p| {
             p.upload_ttl_ms.is_some()
         }),
-        setting("redundancy", Text(now.redundancy.to_string()), |p| {
+        setting("redundancy", Text(redundancy.to_string()), |p| {
             p.redundancy.is_some()
         }),
+    ];
+    settings.extend(coding(policies));
+    settings.extend([
         setting("compression", Text(compression.into()), |p| {
             p.compression.is_some()
         }),
@@ -127,9 +210,44 @@ pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'
         versioning_setting(policies, "object-lock", |it| Flag(it.object_lock)),
         versioning_setting(policies, RETAIN_FOR, |it| Milliseconds(it.retain_for_ms)),
         versioning_setting(policies, "retention-mode", |it| Choice(it.retention_mode)),
-    ];
+    ]);
     settings.extend(ceilings(policies));
     settings
+}
+
+/// Returns the parts of the redundancy that only an erasure code has.
+fn coding(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'_>> {
+    let nearest = policies
+        .iter()
+        .rev()
+        .find_map(|(dir, own)| Some((dir, own.redundancy?, own.coding)));
+    let Some((dir, code, coding)) = nearest.filter(|(_, code, _)| code.is_erasure_coded()) else {
+        return Vec::new();
+    };
+    let mut settings = vec![PolicySetting {
+        flag: EC_MIN_SIZE,
+        value: Bytes(coding.bytes_min.unwrap_or(code.coded_bytes_min()).into()),
+        from: coding.bytes_min.map(|_| dir),
+    }];
+    settings.extend(coding.after_ms.map(|ms| PolicySetting {
+        flag: AFTER,
+        value: Milliseconds(ms),
+        from: Some(dir),
+    }));
+    settings
+}
+
+/// Describes how those parts change, as far as either side sets them.
+fn coding_changes(before: &[PolicySetting<'_>], after: &[PolicySetting<'_>]) -> Vec<String> {
+    let describe = |(flag, unset): (&str, &str)| {
+        let [old, new] = [before, after].map(|all| {
+            let set = all.iter().find(|it| it.flag == flag && it.from.is_some());
+            set.map_or(unset.to_owned(), value_text)
+        });
+        (old != new).then(|| format!("{flag} from {old} to {new}"))
+    };
+    let parts = [(EC_MIN_SIZE, "default"), (AFTER, "none")];
+    parts.into_iter().filter_map(describe).collect()
 }
 
 /// Returns the ceilings that apply on a path, each from the highest directory with the strictest value.
@@ -201,8 +319,12 @@ pub fn describe_change(
     new.versioning = permanent.or(set.versioning).or(own.versioning);
     new.ceilings = own.ceilings;
     changed.push((path.clone(), new));
-    let before = effective_settings(policies);
-    let after = effective_settings(&changed);
+    let mut before = effective_settings(policies);
+    let mut after = effective_settings(&changed);
+    let of_coding = coding_changes(&before, &after);
+    for settings in [&mut before, &mut after] {
+        settings.retain(|it| ![EC_MIN_SIZE, AFTER].contains(&it.flag));
+    }
     let mut changes = Vec::new();
     let mut keeps_less = false;
     for (old, new) in before
@@ -222,6 +344,7 @@ pub fn describe_change(
             && old.flag != RETAIN_FOR
             && !(VERSION_LIMITS.contains(&old.flag) && is_versioned(&changed));
     }
+    changes.extend(of_coding);
     let mut action = match (changes.join(", "), keeps_less) {
         (none, _) if none.is_empty() => format!("change no setting in effect at {path}"),
         (changes, false) => format!("change {changes} at {path}"),
@@ -252,9 +375,9 @@ pub fn describe_change(
 
 /// Says so if the chunks of a directory with this inherited policy are too small for its erasure code.
 pub fn never_coded(policy: Policy) -> Option<String> {
-    let settings = policy.settings();
+    let settings = policy.settings().for_cold_files();
     let code = settings.redundancy;
-    let stored = code.for_chunk(settings.chunk_bytes as u32);
+    let stored = settings.redundancy_of(settings.chunk_bytes as u32);
     let size = exact_size(settings.chunk_bytes);
     (stored != code)
         .then(|| format!("chunks of {size} are too small for {code}, and are stored as {stored}"))

@@ -20,7 +20,7 @@ from e2e.harness import (
     write_random,
 )
 
-# Just large enough for 2+1. A small file is embedded in its request, and gets two replicas.
+# A small file is embedded in its request, and gets two replicas.
 LARGE, SMALL = MIB + 5, 100_000
 CODED = ["--ec", "2+1"]
 SCRATCH = ["--replicas", "1", "--allow-lower-tolerance"]
@@ -191,12 +191,40 @@ def test_a_mount_obeys_the_policy_and_writes_on_during_a_rewrite(cluster):
         check(cluster, "/mount/f", b"onetwo" + data[6 : LARGE + 9], "3x")
 
 
+def test_the_short_commits_of_a_mount_end_up_coded(cluster):
+    if reason := why_no_fuse():
+        pytest.skip(reason)
+    make(cluster, "/slow", CODED)
+    data = os.urandom(140_000)
+    with contextlib.closing(Mount(cluster, "/slow")) as mount:
+        mount.start()
+        with (mount.path / "f").open("wb", buffering=0) as file:
+            for start in range(0, len(data), 20_000):
+                file.write(data[start : start + 20_000])
+                os.fsync(file.fileno())
+    check(cluster, "/slow/f", data, "2+1")
+
+
+def test_a_cold_object_keeps_its_etag_and_its_version(cluster, s3, bucket):
+    root, key = f"/s3/{bucket}", {"Bucket": bucket, "Key": "k"}
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    make(cluster, root, [*CODED, "--after", "1s"])
+    data = os.urandom(LARGE)
+    before = s3.put_object(**key, Body=data)
+    until(lambda: cluster.json("policy", "get", root)["conversion"]["total_converted"], "it is converted")
+    check(cluster, f"{root}/k", data, "2+1")
+    after = s3.head_object(**key)
+    assert (after["ETag"], after["VersionId"]) == (before["ETag"], before["VersionId"])
+    make(cluster, root, CODED)
+    assert "conversion" not in cluster.json("policy", "get", root)
+
+
 def test_apply_converts_files_and_changes_nothing_else(cluster, tmp_path):
     def entries():
         changing = dict.fromkeys(["etag", "version", "chunks"])
         return [entry | changing for entry in cluster.json("ls", "-l", "/apply")["entries"]]
 
-    make(cluster, "/apply", ["--chunk-size", "256KiB"])
+    make(cluster, "/apply", ["--chunk-size", "64KiB"])
     pieces = put(cluster, "/apply/pieces")
     make(cluster, "/apply", ["--reset", "--max-versions", "1"])
     old, new = put(cluster, "/apply/versions"), put(cluster, "/apply/versions")

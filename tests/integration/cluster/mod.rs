@@ -1,5 +1,6 @@
 //! Clusters: membership, shards, read levels, and what an operator sees and steers.
 
+mod cold_files;
 mod events;
 mod five_nodes;
 mod joining;

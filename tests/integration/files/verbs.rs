@@ -303,6 +303,10 @@ fn a_policy_is_inherited_across_shards_and_takes_effect() {
         " --ec 3x",
         " --ec 15+1",
         " --ec 4+2 --replicas 2",
+        " --after 1d",
+        " --replicas 2 --after 1d",
+        " --ec 4+2 --after 0s",
+        " --ec 4+2 --ec-min-size 255KiB",
         " --compress --no-compress",
         " --chunk-size 1",
     ] {

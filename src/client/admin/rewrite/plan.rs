@@ -5,12 +5,14 @@
 //! merged if they are long enough together.
 
 use dfs_core::limits::CHUNK_BYTES_DEFAULT;
-use dfs_core::types::{Extent, Redundancy, Settings};
+use dfs_core::types::{Extent, Settings};
 use std::ops::Range;
 
 /// Takes the extents of a file in order.
 pub(super) struct RewritePlanner {
-    redundancy: Redundancy,
+    settings: Settings,
+    /// A chunk that has the policy's code keeps it, even if it is below the policy's minimum.
+    keeps_code: bool,
     /// A merged chunk takes no more extents once it has this size.
     merged_bytes: u64,
     /// Chunks with the right redundancy are rewritten too.
@@ -21,9 +23,12 @@ pub(super) struct RewritePlanner {
 }
 
 impl RewritePlanner {
-    pub(super) fn new(settings: &Settings, rewrites_all: bool) -> RewritePlanner {
+    /// Starts the plan for a file of `size` bytes.
+    pub(super) fn new(settings: &Settings, size: u64, rewrites_all: bool) -> RewritePlanner {
         RewritePlanner {
-            redundancy: settings.redundancy,
+            settings: *settings,
+            // A busy gateway cuts the chunks of a slow upload short.
+            keeps_code: settings.cold.is_some() || size >= settings.coded_bytes_min.into(),
             merged_bytes: settings.chunk_bytes.min(CHUNK_BYTES_DEFAULT),
             rewrites_all,
             run: 0..0,
@@ -35,8 +40,9 @@ impl RewritePlanner {
     pub(super) fn push(&mut self, extent: &Extent) {
         let span = self.run.end..self.run.end + extent.bytes();
         let is_rewritten = extent.chunk().is_some_and(|range| {
-            self.rewrites_all
-                || range.chunk.redundancy != self.redundancy.for_chunk(range.chunk_len)
+            let present = range.chunk.redundancy;
+            let is_kept = self.keeps_code && present == self.settings.redundancy;
+            self.rewrites_all || !is_kept && present != self.settings.redundancy_of(range.chunk_len)
         });
         let stays_coded = !is_rewritten
             && extent
@@ -79,7 +85,7 @@ impl RewritePlanner {
 
     /// Returns whether a new chunk of this length is erasure coded.
     fn is_coded(&self, bytes: u64) -> bool {
-        self.redundancy.for_chunk(bytes as u32).is_erasure_coded()
+        self.settings.redundancy_of(bytes as u32).is_erasure_coded()
     }
 }
 
@@ -87,7 +93,7 @@ impl RewritePlanner {
 mod tests {
     use super::*;
     use dfs_core::limits::{CHUNK_BYTES_MAX, GROUP_BYTES, MIB};
-    use dfs_core::types::{ChunkHash, ChunkId, ChunkRange};
+    use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, Redundancy};
     use proptest::prelude::*;
 
     fn chunk(redundancy: Redundancy, bytes: u64) -> Extent {
@@ -100,7 +106,8 @@ mod tests {
     }
 
     fn plan(extents: &[Extent], settings: &Settings) -> Vec<Range<u64>> {
-        let mut planner = RewritePlanner::new(settings, false);
+        let size = extents.iter().map(Extent::bytes).sum();
+        let mut planner = RewritePlanner::new(settings, size, false);
         extents.iter().for_each(|extent| planner.push(extent));
         planner.finish()
     }
@@ -123,6 +130,7 @@ mod tests {
     fn short_chunks_are_merged_only_if_the_result_is_coded() {
         let settings = Settings {
             redundancy: "4+2".parse().unwrap(),
+            coded_bytes_min: 2 << 20,
             ..Settings::default()
         };
         let mut extents = vec![chunk(Redundancy::DEFAULT, MIB); 17];
@@ -130,6 +138,19 @@ mod tests {
         assert_eq!(plan(&extents, &settings), [0..16 * MIB, 17 * MIB..20 * MIB]);
         assert!(plan(&extents[..1], &settings).is_empty());
         assert!(plan(&extents, &Settings::default()).is_empty());
+    }
+
+    #[test]
+    fn a_higher_minimum_replicates_only_the_coded_files_below_it() {
+        let code = "4+2".parse().unwrap();
+        let settings = Settings {
+            redundancy: code,
+            coded_bytes_min: 2 << 20,
+            ..Settings::default()
+        };
+        let extents = vec![chunk(code, MIB); 2];
+        assert!(plan(&extents, &settings).is_empty());
+        assert_eq!(plan(&extents[..1], &settings).len(), 1);
     }
 
     proptest! {

@@ -4,7 +4,7 @@
 use crate::admin::rewrite::plan::RewritePlanner;
 use crate::api::error::is_concurrent_change;
 use crate::api::error::{is_transient, lacks_permission};
-use crate::client::Files;
+use crate::client::{Client, Files};
 use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
 use crate::rpc::change::ChangeRequest;
 use crate::transfer::progress::Progress;
@@ -17,7 +17,8 @@ use crate::upload::pipeline::uploader::Uploader;
 use crate::version::{OpenVersion, PlacedExtent};
 use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
 use dfs_core::types::{
-    Compression, DfsPath, FileInfo, Kind, Precondition, ReadLevel, Retention, SET_ID_BITS, Settings,
+    Compression, DfsPath, FileInfo, Kind, Precondition, ReadLevel, Redundancy, Retention,
+    SET_ID_BITS, Settings,
 };
 use dfs_proto::{AttrChanges, Body, EntryInfo, Op, PosixOptions, Target, Write};
 use futures::future::BoxFuture;
@@ -36,6 +37,18 @@ pub struct RewriteOptions {
     pub compress: bool,
     /// The limits of the run, and whether it is a dry run.
     pub apply: ApplyOptions,
+}
+
+impl RewriteOptions {
+    /// Returns an uploader with these limits.
+    pub(super) fn uploader(&self, client: &Client) -> Uploader {
+        let limits = PutOptions {
+            window_bytes: self.apply.window_bytes,
+            bytes_per_second: self.apply.bytes_per_second,
+            ..PutOptions::default()
+        };
+        Uploader::new(client, &limits)
+    }
 }
 
 /// The result of [`Files::apply_policy`]. Each regular file is in one of the first five counts.
@@ -58,16 +71,26 @@ pub struct RewriteReport {
 }
 
 /// The state that the files of one run share.
-struct TreeRewrite<'a> {
-    uploader: Uploader,
-    options: &'a RewriteOptions,
-    progress: &'a dyn Progress,
-    report: Mutex<RewriteReport>,
+pub(super) struct TreeRewrite<'a> {
+    pub(super) uploader: Uploader,
+    pub(super) options: &'a RewriteOptions,
+    pub(super) progress: &'a dyn Progress,
+    /// The files were listed as cold. One that no longer is counts as a conflict.
+    pub(super) is_for_cold_files: bool,
+    pub(super) report: Mutex<RewriteReport>,
+}
+
+/// The new chunks of one file.
+struct FilePlan {
+    spans: Vec<Range<u64>>,
+    /// Their erasure code, if the file is cold. `None`: they are stored like new content.
+    code: Option<Redundancy>,
 }
 
 impl<'a> Files<'a> {
     /// Gives the current version of each file at or below `path` the redundancy of its policy. A
     /// rewritten file gets a new ETag, and keeps its content, its attributes and its older versions.
+    /// Under a policy for cold files, a file gets the code if it is cold or has a coded chunk.
     /// A concurrent change always wins.
     ///
     /// # Errors
@@ -81,15 +104,11 @@ impl<'a> Files<'a> {
     ) -> BoxFuture<'a, Result<RewriteReport>> {
         Box::pin(async move {
             path.ensure_live()?;
-            let limits = PutOptions {
-                window_bytes: options.apply.window_bytes,
-                bytes_per_second: options.apply.bytes_per_second,
-                ..PutOptions::default()
-            };
             let run = TreeRewrite {
-                uploader: Uploader::new(self.client, &limits),
+                uploader: options.uploader(self.client),
                 options,
                 progress,
+                is_for_cold_files: false,
                 report: Mutex::default(),
             };
             match self.client.fs().stat(path, ReadLevel::Linearizable).await? {
@@ -136,7 +155,7 @@ impl TreeRewrite<'_> {
     }
 
     /// Rewrites one listed file if it needs that, and counts it.
-    async fn visit(&self, path: DfsPath, listed: FileInfo) -> Result<()> {
+    pub(super) async fn visit(&self, path: DfsPath, listed: FileInfo) -> Result<()> {
         if listed.kind() != Kind::File {
             return Ok(());
         }
@@ -157,10 +176,48 @@ impl TreeRewrite<'_> {
     }
 
     fn is_recent(&self, file: &FileInfo) -> bool {
+        self.options
+            .older
+            .is_some_and(|older| self.age(file) < older)
+    }
+
+    fn age(&self, file: &FileInfo) -> Duration {
         let now = self.uploader.client.env().clock.wall();
         let age_ms = now.0.saturating_sub(file.attrs.mtime.wall_time().0);
-        let age = Duration::from_millis(age_ms.try_into().unwrap_or(0));
-        self.options.older.is_some_and(|older| age < older)
+        Duration::from_millis(age_ms.try_into().unwrap_or(0))
+    }
+
+    fn is_cold(&self, file: &FileInfo, settings: &Settings) -> bool {
+        let after = settings
+            .cold
+            .map(|cold| Duration::from_millis(cold.after_ms));
+        after.is_some_and(|after| self.age(file) >= after)
+    }
+
+    /// Decides which bytes of a file become new chunks.
+    async fn plan(
+        &self,
+        source: &OpenVersion,
+        settings: &Settings,
+        rewrites_all: bool,
+    ) -> Result<FilePlan> {
+        let size = source.file.size;
+        let mut as_new = RewritePlanner::new(settings, size, rewrites_all);
+        let mut as_cold = RewritePlanner::new(&settings.for_cold_files(), size, rewrites_all);
+        let mut is_cold = self.is_cold(&source.file, settings);
+        let mut extents = source.extents(0..size);
+        while let Some(placed) = extents.try_next().await? {
+            let extent = placed.stored();
+            // Replicating it now would only have it converted again.
+            is_cold |= extent
+                .chunk()
+                .is_some_and(|it| it.chunk.redundancy.is_erasure_coded());
+            as_new.push(&extent);
+            as_cold.push(&extent);
+        }
+        let code = settings.cold.filter(|_| is_cold).map(|cold| cold.code);
+        let spans = if code.is_some() { as_cold } else { as_new }.finish();
+        Ok(FilePlan { spans, code })
     }
 
     /// Plans and rewrites a file. Returns the bytes of its new chunks, which are reported as progress.
@@ -175,15 +232,15 @@ impl TreeRewrite<'_> {
         let source = OpenVersion::new(client, path, resolved)?;
         source.ensure_regular()?;
         let file = &source.file;
+        if self.is_for_cold_files && !self.is_cold(file, &settings) {
+            self.report.lock().conflicts += 1;
+            return Ok(0);
+        }
 
         let compressed = file.rewrite().map_or(Compression::Off, |it| it.compression);
         let compresses = self.options.compress && compressed < settings.compression;
-        let mut planner = RewritePlanner::new(&settings, compresses);
-        let mut extents = source.extents(0..file.size);
-        while let Some(placed) = extents.try_next().await? {
-            planner.push(&placed.stored());
-        }
-        let spans = planner.finish();
+        let plan = self.plan(&source, &settings, compresses).await?;
+        let spans = &plan.spans;
         if spans.is_empty() {
             self.report.lock().unchanged += 1;
             return Ok(0);
@@ -200,7 +257,7 @@ impl TreeRewrite<'_> {
             } else {
                 compressed.min(settings.compression)
             };
-            let rewritten = self.rewrite(&source, &spans, known).await;
+            let rewritten = self.rewrite(&source, &plan, known).await;
             // Otherwise the pin would keep the replaced chunks after this process has ended.
             source.close().await;
             rewritten?;
@@ -245,7 +302,7 @@ impl TreeRewrite<'_> {
     }
 
     async fn count_old_versions(&self, source: &OpenVersion) -> Result<u64> {
-        if source.file.content_etag().version.0 == 1 {
+        if self.is_for_cold_files || source.file.content_etag().version.0 == 1 {
             return Ok(0);
         }
         let fs = self.uploader.client.fs();
@@ -262,10 +319,11 @@ impl TreeRewrite<'_> {
     async fn rewrite(
         &self,
         source: &OpenVersion,
-        spans: &[Range<u64>],
+        plan: &FilePlan,
         compression: Compression,
     ) -> Result<()> {
         let path = &source.path;
+        let spans = &plan.spans;
         let precondition = Precondition::Matches(source.file.etag());
         // In this form, the owner may also reserve the name of a read-only file.
         let reserve = |upload| {
@@ -287,7 +345,7 @@ impl TreeRewrite<'_> {
             progress: self.progress,
             ..StoreOptions::default()
         };
-        let mut composer = Composer::new(&self.uploader, path, &reserve);
+        let mut composer = Composer::new(&self.uploader, path, &reserve).with_code(plan.code);
         if let Err(error) = composer.add_rewriting(source, &select, options).await {
             return Err(composer.abandon(error).await);
         }
@@ -333,8 +391,10 @@ impl TreeRewrite<'_> {
                 Code::Conflict,
                 "it changed while it was rewritten, and was left alone",
             );
-            self.progress
-                .failed(&conflict.at(path).hint("run the command again"));
+            if !self.is_for_cold_files {
+                self.progress
+                    .failed(&conflict.at(path).hint("run the command again"));
+            }
         } else {
             self.fail(error)?;
         }
@@ -342,7 +402,9 @@ impl TreeRewrite<'_> {
     }
 
     fn fail(&self, error: Error) -> Result<()> {
-        if is_transient(&error) || error.code == Code::NoSpace {
+        // One directory's quota must not keep the cluster from converting the others.
+        let is_local = self.is_for_cold_files && error.exceeds_quota();
+        if is_transient(&error) || error.code == Code::NoSpace && !is_local {
             return Err(error);
         }
         self.report.lock().failed += 1;

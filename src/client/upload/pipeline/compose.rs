@@ -14,7 +14,7 @@ use crate::version::{OpenVersion, PlacedExtent};
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{EMBEDDED_BYTES_MAX, FILE_BYTES_MAX, WINDOW_BYTES_DEFAULT};
-use dfs_core::types::{ChunkHash, DfsPath, Extent, Pages};
+use dfs_core::types::{ChunkHash, DfsPath, Extent, Pages, Redundancy};
 use dfs_proto::{Data, LocatedExtent, Proof};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -34,6 +34,8 @@ pub(crate) struct Composer<'a> {
     uploader: &'a Uploader,
     path: &'a DfsPath,
     reserve: ReserveOp<'a>,
+    /// The code of its new chunks, if that is not what new content gets at `path`.
+    code: Option<Redundancy>,
     upload: Option<Arc<Upload>>,
     pending: Pending,
     summary: ContentSummary,
@@ -58,10 +60,16 @@ impl<'a> Composer<'a> {
             uploader,
             path,
             reserve,
+            code: None,
             upload: None,
             pending: Pending::default(),
             summary: ContentSummary::default(),
         }
+    }
+
+    /// Gives the new chunks this code, as far as they are long enough. `None`: as the policy says.
+    pub(crate) fn with_code(self, code: Option<Redundancy>) -> Self {
+        Composer { code, ..self }
     }
 
     /// Adds the content of a regular file, and closes it. After an error, call
@@ -108,6 +116,8 @@ impl<'a> Composer<'a> {
             // Unless a chunk is read, only a version with further pages needs a pin.
             source.expect_to_read(0);
             let base = self.summary.size;
+            let may_embed = source.file.size <= self.uploader.client.embedded_bytes_max()
+                && self.code.is_none();
             let mut spans = Vec::new();
             while self.summary.size - base < source.file.size {
                 let placed = source.extent_at(self.summary.size - base).await?;
@@ -120,7 +130,7 @@ impl<'a> Composer<'a> {
                         self.push(placed.stored(), proof).await?;
                     }
                     // The leader stores embedded bytes as the policy says, so this needs no upload.
-                    Some(span) if source.file.size <= self.uploader.client.embedded_bytes_max() => {
+                    Some(span) if may_embed => {
                         let bytes = Box::pin(read_span(source, span, &self.uploader.pacer)).await?;
                         options.progress.advance(bytes.len() as u64);
                         self.push(Extent::Inline(bytes), None).await?;
@@ -210,8 +220,10 @@ impl<'a> Composer<'a> {
         let upload = match &self.upload {
             Some(upload) => upload,
             None => {
-                let reserved = self.uploader.reserve(self.path, self.reserve).await?;
-                self.upload.insert(reserved)
+                let reserved = self
+                    .uploader
+                    .reserve_with(self.path, self.reserve, self.code);
+                self.upload.insert(reserved.await?)
             }
         };
         let (extents, proofs) = std::mem::take(&mut self.pending).finish();

@@ -1,7 +1,8 @@
 //! Runs the S3 gateway and the HTTP API inside `dfs serve`.
 
+use super::conversion::local_client_options;
 use super::first_start::create_buckets;
-use dfs_client::{CallerInfo, Client, ClientTls, ConnectOptions, MemoryPool};
+use dfs_client::{CallerInfo, Client, ClientTls, MemoryPool};
 use dfs_core::config::cluster::Setting;
 use dfs_core::config::{Congestion, GatewayConfig, Memory, ServerConfig};
 use dfs_core::error::{Error, Result};
@@ -83,10 +84,7 @@ impl Gateways {
         if !has_gateway && node.first_buckets()?.is_empty() {
             return Ok(None);
         }
-        let tls = ClientTls::new(&node.credentials())?;
-        let local = node.local_endpoint()?;
-        let mut options = ConnectOptions::new(vec![local.address().to_string()], tls);
-        options.local_node = Some(local);
+        let mut options = local_client_options(node)?;
         options.memory = memory.clone();
         options.congestion = self.congestion;
         let client = Client::connect(env.clone(), options).await?;

@@ -1,6 +1,7 @@
 //! `dfs serve`: runs a node with the given settings, prints the ready line, and stops the node on a
 //! signal.
 
+mod conversion;
 mod first_start;
 mod gateways;
 mod systemd;
@@ -164,6 +165,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let has_default_dir = config.data.is_none();
     let gateways = Gateways::bind(&config)?;
+    let congestion = config.congestion.unwrap_or_default();
     let mut settings = config.settings(&env_var)?;
     // The node checks this too, but an error about the secrets of a first start would hide it.
     dfs_identity::ensure_dir_format(&settings.data)?;
@@ -190,9 +192,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             s3: gateways.s3.as_ref().map(|it| it.address()),
         };
         let ready = || show_ready(cx, &ready);
-        gateways
-            .serve(&node.env(), Arc::new(node), ready, stop)
-            .await
+        let env = node.env();
+        let node = Arc::new(node);
+        let converting = conversion::convert_cold_files(&node, congestion);
+        tokio::select! {
+            served = gateways.serve(&env, node, ready, stop) => served,
+            () = converting => unreachable!("the worker is never done"),
+        }
     };
     let serving = dfs_node::serve(cx.env.clone(), settings, run, stop_starting);
     tokio::pin!(serving);

@@ -26,7 +26,8 @@ pub(super) async fn get_policy(
     let fs = caller.client().fs();
     let policies = fs.policies(&path, ReadLevel::Linearizable).await?;
     let settings = effective_settings(&policies);
-    Ok(Json(PolicyJson::new(&path, &settings)).into_response())
+    let conversion = fs.conversion_at(&path, &policies).await?;
+    Ok(Json(PolicyJson::new(&path, &settings).with_conversion(conversion)).into_response())
 }
 
 /// Change the policy of a directory and everything below it

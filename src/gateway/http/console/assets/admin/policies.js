@@ -11,6 +11,8 @@ import { Versioning } from "../views/versioning.js";
 /** The label, the meaning and the unit of each setting. */
 const STORAGE = {
   redundancy: ["Redundancy", "Copies such as 3x, or an erasure code such as 4+2"],
+  ec_min_size: ["Smallest coded chunk", "Shorter ones are replicated", "bytes"],
+  after_ms: ["Code after", "New files are replicated until they were not modified for this long", "milliseconds"],
   compression: ["Compression", "Used where it saves 20 %"],
   chunk_size: ["Chunk size", "4KiB to 64MiB", "bytes"],
   inline_size: ["Inline size", "Files up to this size are stored in the metadata", "bytes"],
@@ -20,6 +22,8 @@ const STORAGE = {
   keep_for_ms: ["Further versions", "How long they are kept", "milliseconds"],
   max_versions: ["Most versions", "The limit for each file"],
 };
+/** These are set together. The response has the last two only where they apply. */
+const REDUNDANCY = ["redundancy", "ec_min_size", "after_ms"];
 const VERSIONING = {
   versioning: ["Versioning", "Keeps all versions, whatever the limits above"],
   object_lock: ["Object Lock", "Allows retentions and legal holds", "boolean"],
@@ -39,12 +43,14 @@ const COMPRESSIONS = [["", "Inherit"], ["zstd", "zstd"], ["off", "off"]];
 const fieldOf = (key) => key.replace(/_ms$/, "");
 
 function Edit({ path, policy, me, onClose }) {
-  const keys = Object.keys(STORAGE).filter((key) => me.admin || key !== "redundancy");
-  const text = (key) => exact(policy[key].value, STORAGE[key][2]);
-  const own = (key) => (policy[key].from === path ? text(key) : "");
+  const keys = Object.keys(STORAGE).filter((key) => me.admin || !REDUNDANCY.includes(key));
+  const text = (key) => (policy[key] ? exact(policy[key].value, STORAGE[key][2]) : "");
+  const own = (key) => (policy[key]?.from === path ? text(key) : "");
   async function send(fields, dry_run) {
     const json = { allow_lower_tolerance: !!fields.lower };
-    for (const key of keys) if (fields[key] !== own(key)) json[fieldOf(key)] = fields[key].trim() || "inherit";
+    const changed = keys.filter((key) => fields[key] !== own(key));
+    if (changed.some((key) => REDUNDANCY.includes(key))) changed.push(...REDUNDANCY);
+    for (const key of changed) json[fieldOf(key)] = fields[key].trim() || "inherit";
     return request("PATCH", url("policies", path, { dry_run }), { json }).catch((error) => {
       const key = keys.find((it) => fieldOf(it) === error.path);
       if (key) error.message = `${STORAGE[key][0]}: ${error.message}`;
@@ -91,9 +97,10 @@ function Policy({ me, path }) {
     <//>`;
     const stored = Object.fromEntries(Object.keys(VERSIONING).map((key) => [key, policy[key].value]));
     const versioning = { name: visible(nameOf(path)) || "/", what: "directory", path, stored };
+    const storage = Object.fromEntries(Object.entries(STORAGE).filter(([key]) => policy[key]));
     const ceilings = Object.entries(CEILINGS).filter(([key]) => policy[key]);
     return [
-      card("Storage and history", STORAGE, "Edit policy", () => open(Edit, { path, policy, me })),
+      card("Storage and history", storage, "Edit policy", () => open(Edit, { path, policy, me })),
       card("Versioning and Object Lock", VERSIONING, "Edit versioning", () => open(Versioning, versioning)),
       ceilings.length > 0 && card("Ceilings", Object.fromEntries(ceilings)),
     ];
