@@ -41,6 +41,7 @@ def parse_arguments():
     add("scenarios", nargs="*", metavar="SCENARIO", help="default: all")
     add("--binary", type=os.path.abspath, help="default: $DFS, else a build with the `dist` profile")
     add("--baseline", type=os.path.abspath, help="another dfs binary to measure in turns")
+    add("--part", action="append", help="run only this function of PARTS; saved only with --output")
     add("--no-peers", action="store_true", help="measure no other system")
     add("--rounds", type=int, default=3, help="runs of most measurements (default: 3)")
     add("--scale", type=float, default=1, help="multiplies sizes and durations (default: 1)")
@@ -52,6 +53,12 @@ def parse_arguments():
     args = parser.parse_args()
     if unknown := set(args.scenarios) - set(SCENARIOS):
         parser.error(f"no such scenario: {', '.join(unknown)}")
+    if args.part:
+        if len(args.scenarios) != 1:
+            parser.error("--part needs exactly one scenario")
+        parts = [part.__name__ for part in SCENARIOS[args.scenarios[0]].PARTS]
+        if unknown := set(args.part) - set(parts):
+            parser.error(f"no such part: {', '.join(unknown)}; the parts are {', '.join(parts)}")
     if args.rounds < 1 or args.scale <= 0:
         parser.error("--rounds and --scale must be positive")
     if args.smoke:
@@ -101,6 +108,8 @@ def measure(scenario, args):
     turns += [(peer.title, args.binary, peer) for peer in peers]
     start = time.monotonic()
     for part in scenario.PARTS:
+        if args.part and part.__name__ not in args.part:
+            continue
         for number in range(1 if hasattr(part, "runs_once") else args.rounds):
             # The order alternates, so that a drift of the machine's speed favours no system.
             for system, binary, peer in reversed(turns) if number % 2 else turns:
@@ -135,6 +144,7 @@ def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     args.binary = args.binary or build("dist")
     provide_boto3()
+    is_complete = not args.smoke and not args.part
     failed = []
     for name in args.scenarios or SCENARIOS:
         print(f"== {name}", flush=True)
@@ -145,9 +155,9 @@ def main():
             failed.append(name)
             continue
         print(report.table(result["figures"]), flush=True)
-        if args.output or not args.smoke:
+        if args.output or is_complete:
             save(name, result, args.output)
-    if not args.output and not args.smoke:
+    if not args.output and is_complete:
         report.write()
     if failed:
         sys.exit(f"failed: {' '.join(failed)}")
