@@ -15,6 +15,7 @@ _NAMES = [
     "cluster",
     "threads",
     "redundancy",
+    "hard_disks",
     "shards",
     "idle_shards",
     "sharing",

@@ -42,15 +42,17 @@ def _free_address():
 
 
 @contextlib.contextmanager
-def minio(directory, bucket):
-    """Yields the `aws_env` of the root user of a MinIO that has this bucket."""
+def minio(directory, bucket, drives=(), parity=0):
+    """Yields the `aws_env` of the root user of a MinIO that has this bucket. By default it has one drive."""
     provide("need_conda", MINIO)
     address = _free_address()
     user = "root"
     password = "root-password"
     env = {"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": password, "HOME": str(directory)}
     env |= {"MINIO_CI_CD": "1", "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
-    server = ["minio", "server", "--address", address, directory / "minio"]
+    if parity:
+        env["MINIO_STORAGE_CLASS_STANDARD"] = f"EC:{parity}"
+    server = ["minio", "server", "--address", address, *(drives or [directory / "minio"])]
     put = ["curl", "-fs", "-XPUT", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{user}:{password}"]
     with running(*server, log=directory / "minio.log", env=env):
         until(lambda: run(*put, f"{address}/{bucket}", status=None).returncode == 0, "MinIO has a bucket")
