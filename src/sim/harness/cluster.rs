@@ -1,6 +1,8 @@
 //! A simulated cluster: node hosts and client hosts in one world, with identities from one
 //! in-memory CA. Used by seeded runs and by the scenario tests.
 
+mod inspect;
+
 use crate::harness::config::{CHUNK_DIRS, PORT, SimConfig, USER};
 use crate::harness::connector::Connector;
 use crate::harness::host::{CrashKind, SimHost, wall_at_start};
@@ -10,16 +12,13 @@ use crate::harness::socket::Sockets;
 use crate::harness::trace::Trace;
 use crate::harness::world::World;
 use dfs_client::ConnectOptions;
-use dfs_core::error::{Error, Result};
-use dfs_core::types::{ClusterId, GroupId, NodeId, Subject};
+use dfs_core::error::Error;
+use dfs_core::types::{ClusterId, NodeId, Subject};
 use dfs_env::sim::SeededRng;
 use dfs_identity::{ADMIN_DAYS, Authority, CA_DAYS, KeyEncryptionKey, NODE_DAYS, Validity};
 use dfs_net::ClientTls;
-use dfs_node::testing::{
-    NodeCredentials, ReplicaState, ReplicaSummary, SimNode, StaleWriteResults,
-};
+use dfs_node::testing::{NodeCredentials, SimNode};
 use dfs_root::CaRecord;
-use dfs_shard::schema::records::ParentLink;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -395,93 +394,5 @@ impl SimCluster {
     /// Returns the panics since the last call.
     pub fn take_panics(&mut self) -> Vec<String> {
         std::mem::take(&mut self.panics)
-    }
-
-    /// Returns [`SimNode::replicas`] if the node is serving.
-    pub fn replicas(&self, number: usize) -> Option<ReplicaSummary> {
-        match &*self.nodes[number].state.lock() {
-            ProcessState::Serving(node) => Some(node.replicas()),
-            _ => None,
-        }
-    }
-
-    /// Returns [`SimNode::states`] if the node is serving.
-    pub fn states(&self, number: usize) -> Option<Result<Vec<(GroupId, u64, u64)>>> {
-        match &*self.nodes[number].state.lock() {
-            ProcessState::Serving(node) => Some(node.states()),
-            _ => None,
-        }
-    }
-
-    /// Returns [`SimNode::parent_links`] of all nodes that are serving.
-    pub fn parent_links(&self) -> Result<Vec<(GroupId, ParentLink)>> {
-        let mut links = Vec::new();
-        for node in &self.nodes {
-            if let ProcessState::Serving(node) = &*node.state.lock() {
-                links.extend(node.parent_links()?);
-            }
-        }
-        Ok(links)
-    }
-
-    /// Returns [`SimNode::snapshot_records`] of all nodes that are serving.
-    pub fn snapshot_records(&self) -> Result<Vec<(GroupId, Vec<u8>)>> {
-        let mut records = Vec::new();
-        for node in &self.nodes {
-            if let ProcessState::Serving(node) = &*node.state.lock() {
-                records.extend(node.snapshot_records()?);
-            }
-        }
-        Ok(records)
-    }
-
-    /// Returns [`SimNode::replica_states`] of all nodes that are in use and serving.
-    pub fn replica_statuses(&self) -> Vec<ReplicaState> {
-        let used = self.nodes.iter().filter(|node| node.in_use);
-        let of = |node: &NodeHost| match &*node.state.lock() {
-            ProcessState::Serving(node) => node.replica_states(),
-            _ => Vec::new(),
-        };
-        used.flat_map(of).collect()
-    }
-
-    /// Calls [`SimNode::send_stale_epoch_writes`] if the node is serving.
-    pub fn send_closed_epoch_chunks(&self, number: usize, results: &StaleWriteResults) {
-        let node_host = &self.nodes[number];
-        if let ProcessState::Serving(node) = &*node_host.state.lock() {
-            let host = node_host.host.id;
-            self.world
-                .run_on_host(host, || node.send_stale_epoch_writes(results));
-        }
-    }
-
-    /// Returns why a node is not ready; `None` if it is.
-    pub fn why_not_ready(&self, number: usize) -> Option<String> {
-        let ProcessState::Serving(node) = &*self.nodes[number].state.lock() else {
-            return Some("it is not serving".into());
-        };
-        let mut why = None;
-        self.world
-            .run_on_host(self.host_of(number), || why = node.ensure_ready().err());
-        why.map(|error| error.message)
-    }
-
-    /// Returns whether a node believes that it leads the shard of `/`.
-    pub fn is_leader(&self, number: usize) -> bool {
-        match &*self.nodes[number].state.lock() {
-            ProcessState::Serving(node) => node.leads_first_shard(),
-            _ => false,
-        }
-    }
-
-    /// Returns whether all groups have their three or five voters, according to this node.
-    pub fn is_fully_replicated(&self, number: usize) -> bool {
-        match &*self.nodes[number].state.lock() {
-            ProcessState::Serving(node) => {
-                let wanted = if self.nodes_in_use().len() >= 5 { 5 } else { 3 };
-                node.voters().iter().all(|voters| *voters == wanted)
-            }
-            _ => false,
-        }
     }
 }
