@@ -256,6 +256,8 @@ pub struct RingInfo {
     /// Open epochs, newest first.
     pub epochs: Vec<u64>,
     pub shares: Vec<ShareInfo>,
+    /// The nodes that have left the ring, and whose places no other node has taken.
+    pub vacancies: Vec<NodeId>,
 }
 
 /// One node's actual and fair share of the chunk copies.

@@ -7,6 +7,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{FAILURE_DOMAIN_BYTES_MAX, GIB, RING_MEMBERS_MAX};
 use dfs_core::types::{self, NodeId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// Bytes per unit of weight. A weight is a u32, so a node may have up to 4 EiB.
 pub const UNIT_BYTES: u64 = GIB;
@@ -23,7 +24,7 @@ pub const TOKENS_PER_NODE: u64 = 6_000;
 /// Members thus average 3,000 to 12,000 tokens.
 const BASE_DRIFT: u64 = 2;
 
-/// One node of an epoch.
+/// One place on the ring, with its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub node: NodeId,
@@ -38,6 +39,34 @@ pub struct Member {
     /// The machine that the node runs on, identified by the id of one of the nodes there. The
     /// node's own id if it is alone.
     pub host: NodeId,
+    /// The number from which the tokens derive: the id of the first node that had this place.
+    pub place: NodeId,
+    /// The epoch in which the node left the ring, and the place became a vacancy. `None`: the node
+    /// stores chunks.
+    pub vacated: Option<types::Epoch>,
+    /// The absent node from which the place is borrowed. It gets the place back if it returns.
+    pub lender: Option<NodeId>,
+}
+
+impl Member {
+    /// Returns a node in a place and on a host of its own, without a zone or rack.
+    pub fn new(node: NodeId, weight: u32) -> Member {
+        Member {
+            node,
+            weight,
+            zone: String::new(),
+            rack: String::new(),
+            host: node,
+            place: node,
+            vacated: None,
+            lender: None,
+        }
+    }
+
+    /// Returns whether the node stores chunks in this epoch.
+    pub fn is_occupied(&self) -> bool {
+        self.weight > 0 && self.vacated.is_none()
+    }
 }
 
 /// Converts a capacity in bytes to a weight, rounding up so that any nonzero capacity stores
@@ -53,7 +82,8 @@ pub fn weight_of(capacity_bytes: u64) -> u32 {
 /// 2. There are at most `RING_MEMBERS_MAX` members.
 /// 3. Zone and rack names have at most `FAILURE_DOMAIN_BYTES_MAX` bytes.
 /// 4. The base is at least 1, and the mean weight is at most twice the base. This bounds the ring's
-///    memory.
+///    memory. Vacancies count, so a node that leaves does not change the base.
+/// 5. No two members have the same place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Epoch {
     /// The epoch number, incremented by each membership change.
@@ -129,6 +159,10 @@ impl Epoch {
             let before = pair[0].node;
             let node = pair[1].node;
             return Some(format!("node {node} is listed after node {before}"));
+        }
+        let mut places = BTreeSet::new();
+        if let Some(member) = self.members.iter().find(|it| !places.insert(it.place)) {
+            return Some(format!("place {} is listed twice", member.place));
         }
         let long = |name: &str| name.len() > FAILURE_DOMAIN_BYTES_MAX;
         if let Some(member) = self

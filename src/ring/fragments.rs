@@ -32,7 +32,8 @@ pub struct FailuresSurvived {
 
 impl Ring {
     /// Returns a chunk's owners, which are distinct: for replicas in order of preference, and for an
-    /// erasure code in the order of the fragments. In a small ring some fragments have none.
+    /// erasure code in the order of the fragments. In a small ring some fragments have none. Spare
+    /// nodes own the fragments of vacancies.
     pub fn placement(&self, chunk: ChunkId) -> Placement {
         self.placement_without(chunk, &|_| false)
     }
@@ -44,31 +45,38 @@ impl Ring {
             let owners = self.owners_without(&chunk.hash, chunk.redundancy.width(), down);
             return owners.iter().map(|node| (*node, chunk.into())).collect();
         }
-        if let Some(before) = &self.before_removals
-            && self.topology.len() < chunk.redundancy.width()
-        {
-            let is_absent = |node: NodeId| !self.nodes().contains(&node) || down(node);
-            return before.placement_without(chunk, &is_absent);
-        }
+        let topology = &self.topology;
         let mut walk = FragmentWalk::new(self, std::iter::empty());
-        let fragments = chunk.fragments().take(COPIES_MAX.min(self.topology.len()));
+        let fragments = chunk.fragments().take(COPIES_MAX.min(topology.len()));
         let mut placement: Placement = fragments
             .filter_map(|fragment| Some((walk.place(fragment, &|_| false)?, fragment)))
             .collect();
+        // The oldest vacancies come first, so that a later one takes no spare node from them.
+        let vacated = |(node, _): &(NodeId, FragmentId)| topology.vacated_in(*node);
+        while let Some(epoch) = placement.iter().filter_map(vacated).min() {
+            let has_left = |node| topology.vacated_in(node).is_some_and(|it| it <= epoch);
+            self.replace_owners(&mut placement, &has_left);
+        }
         if placement.iter().any(|(node, _)| down(*node)) {
-            let owners = placement.iter().map(|(node, _)| *node);
-            let mut walk = FragmentWalk::new(self, owners.filter(|node| !down(*node)));
-            placement.retain_mut(|(node, fragment)| {
-                if down(*node) {
-                    let Some(spare) = walk.place(*fragment, down) else {
-                        return false;
-                    };
-                    *node = spare;
-                }
-                true
-            });
+            let is_absent = |node| down(node) || topology.vacated_in(node).is_some();
+            self.replace_owners(&mut placement, &is_absent);
         }
         placement
+    }
+
+    /// Gives the fragments of absent owners to spare nodes, and drops those for which there is none.
+    fn replace_owners(&self, placement: &mut Placement, is_absent: &dyn Fn(NodeId) -> bool) {
+        let owners = placement.iter().map(|(node, _)| *node);
+        let mut walk = FragmentWalk::new(self, owners.filter(|node| !is_absent(*node)));
+        placement.retain_mut(|(node, fragment)| {
+            if is_absent(*node) {
+                let Some(spare) = walk.place(*fragment, is_absent) else {
+                    return false;
+                };
+                *node = spare;
+            }
+            true
+        });
     }
 
     /// Returns up to `count` nodes outside `placement` that could take one of its erasure-coded
@@ -82,8 +90,12 @@ impl Ring {
     ) -> Vec<NodeId> {
         let others = placement.iter().filter(|(_, other)| *other != fragment);
         let mut walk = FragmentWalk::new(self, others.map(|(node, _)| *node));
-        let is_excluded = |node| down(node) || placement.contains(&(node, fragment));
-        let spare = self.topology.len().saturating_sub(placement.len());
+        let is_excluded = |node| {
+            down(node)
+                || self.topology.vacated_in(node).is_some()
+                || placement.contains(&(node, fragment))
+        };
+        let spare = self.nodes().len().saturating_sub(placement.len());
         std::iter::from_fn(|| walk.place(fragment, &is_excluded))
             .take(count.min(spare))
             .collect()
@@ -91,14 +103,14 @@ impl Ring {
 
     /// Returns how many failures a redundancy survives on this ring, whichever nodes they hit.
     pub fn failures_survived(&self, redundancy: Redundancy) -> FailuresSurvived {
-        failures_survived(&self.topology, redundancy)
+        failures_survived(&self.occupied, redundancy)
     }
 }
 
 impl Epoch {
     /// Like [`Ring::failures_survived`], without building the ring.
     pub fn failures_survived(&self, redundancy: Redundancy) -> FailuresSurvived {
-        failures_survived(&Topology::of(self), redundancy)
+        failures_survived(&Topology::without_vacancies(self), redundancy)
     }
 }
 
@@ -167,7 +179,7 @@ impl<'a> FragmentWalk<'a> {
             used: Vec::with_capacity(COPIES_MAX),
             used_zones: 0,
         };
-        for member in nodes.filter_map(|node| ring.nodes().binary_search(&node).ok()) {
+        for member in nodes.filter_map(|node| ring.topology.nodes.binary_search(&node).ok()) {
             walk.add(member as u16);
         }
         walk

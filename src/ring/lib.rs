@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `epoch` | [`Epoch`]: the stored members and weights of one epoch |
+//! | `succession` | which [`Candidate`] gets which place in the next epoch |
 //! | `topology` | the members' failure domains |
 //! | `tokens`, `walk`, `owners` | [`Ring`]: tokens, and the walk that finds a chunk's [`Owners`] |
 //! | `fragments` | the [`Placement`] of a chunk of any redundancy, and its [`FailuresSurvived`] |
@@ -14,7 +15,8 @@
 //!
 //! # Tokens
 //! All nodes must agree on these rules, so they are part of the format and never change:
-//! - Token i of a node is the seahash of the node id (8 bytes) and i (4 bytes), both little-endian.
+//! - Each node has a **place**, numbered by the id of the first node that had it.
+//! - Token i of a node is the seahash of its place (8 bytes) and i (4 bytes), both little-endian.
 //!   The low 16 bits are ignored. In memory they hold the member index, which also orders equal
 //!   tokens by node id.
 //! - A node of weight w has w × 6,000 / base tokens, rounded, and at least one. The epoch defines
@@ -47,7 +49,16 @@
 //!   takes the first eligible node.
 //! - An owner that is down is replaced by the same rule, after all other owners are fixed.
 //!
-//! A join or removal can displace later fragments, so it also moves some between unchanged nodes.
+//! A new place can displace later fragments, so it also moves some between unchanged nodes.
+//!
+//! # Vacancies
+//! A node that leaves the ring therefore leaves a **vacancy**, which keeps its place, weight and
+//! failure domains. Replicas are placed as if it did not exist. Fragments are placed as if it were a
+//! node. The fragments of vacancies then go to spare nodes by the rule for an owner that is down, one
+//! epoch's vacancies at a time, the oldest first. Those spare nodes are the owners.
+//! 1. When a node leaves, the owners are those that acted while it alone was down.
+//! 2. When an equal node takes the newest vacancy, the owners are the earlier ones, with it in place
+//!    of the node that left.
 //!
 //! # Why there is no table of owners
 //! A table of 2^16 fixed partitions with owners computed once per epoch would be smaller. But each
@@ -82,7 +93,7 @@
 //! zone or rack, is drained or removed, or has been unresponsive for 30 minutes. An OFFLINE node
 //! (unresponsive for 30 s) keeps its tokens. Its chunks are copied to the handoff nodes that
 //! [`Ring::owners_without`] returns, and if it comes back, ownership has not changed. A drained
-//! node has no tokens, but keeps and serves its data until the data has moved.
+//! node owns nothing, but keeps and serves its data until the data has moved.
 //!
 //! 1. **An epoch stays open until all ranges that later epochs reassigned have moved.** The newest
 //!    epoch is always open. At most eight are open; a further change waits. Data moves to the
@@ -116,6 +127,7 @@ mod fragments;
 mod open;
 mod owners;
 mod plan;
+mod succession;
 mod sweep;
 mod tokens;
 mod topology;
@@ -129,5 +141,6 @@ pub use fragments::{FailuresSurvived, Placement, nodes_of};
 pub use open::OpenEpochs;
 pub use owners::Owners;
 pub use plan::{Movement, NodeMovement, Share, compute_movement};
+pub use succession::{Candidate, Standing};
 pub use topology::number_domains;
 pub use walk::Ring;

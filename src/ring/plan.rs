@@ -55,10 +55,12 @@ impl Ring {
             end = part.from;
         }
         let copies = placeable_copies(self, copies) as f64;
-        let fair = fair_copies(&self.topology, copies);
+        let fair = fair_copies(&self.occupied, copies);
         // Without copies all shares are 0.
         let copies = copies.max(1.0);
-        let nodes = self.topology.nodes.iter().zip(held).zip(fair);
+        let held = held.into_iter().zip(&self.topology.vacated);
+        let held = held.filter_map(|(held, vacated)| vacated.is_none().then_some(held));
+        let nodes = self.nodes().iter().zip(held).zip(fair);
         nodes
             .map(|((node, held), fair)| Share {
                 node: *node,
@@ -81,7 +83,7 @@ impl Ring {
 
 /// Returns how many of `copies` the ring can place.
 fn placeable_copies(ring: &Ring, copies: usize) -> usize {
-    min(copies, COPIES_MAX).min(ring.topology.len())
+    min(copies, COPIES_MAX).min(ring.nodes().len())
 }
 
 /// Computes the data movement from `old` to `new`. A change in the order of a chunk's owners moves

@@ -50,12 +50,12 @@ pub(crate) struct Sweep<'a> {
 impl<'a> Sweep<'a> {
     pub(crate) fn new(ring: &'a Ring, copies: usize) -> Sweep<'a> {
         let topology = &ring.topology;
-        let wanted = min(copies, COPIES_MAX).min(topology.len());
+        let wanted = min(copies, COPIES_MAX).min(ring.occupied.len());
         let mut orders: Vec<DomainOrder> = Vec::new();
         for level in LEVELS {
             let enough = orders
                 .last()
-                .is_some_and(|order| order.first_node.len() >= wanted);
+                .is_some_and(|order| ring.occupied.counts[order.level] >= wanted);
             if !enough {
                 orders.push(DomainOrder::new(level, topology.counts[level]));
             }
@@ -92,8 +92,8 @@ impl<'a> Iterator for Sweep<'a> {
 
     fn next(&mut self) -> Option<TokenRange<'a>> {
         let left = self.left?;
-        if left < self.ring.tokens.len() {
-            let member = self.ring.tokens.member(left);
+        let passed = (left < self.ring.tokens.len()).then(|| self.ring.tokens.member(left));
+        if let Some(member) = passed.filter(|member| !self.ring.topology.is_vacant(*member)) {
             for order in &mut self.orders {
                 order.move_to_front(self.ring.topology.domain(order.level, member), member);
             }
@@ -140,12 +140,12 @@ impl DomainOrder {
     fn init_from_start(&mut self, ring: &Ring) {
         let mut met: Vec<(u16, u16)> = Vec::with_capacity(self.first_node.len());
         for token in ring.tokens.iter() {
-            if met.len() == self.first_node.len() {
+            if met.len() == ring.occupied.counts[self.level] {
                 break;
             }
             let member = member_of(token);
             let domain = ring.topology.domain(self.level, member);
-            if self.first_node[usize::from(domain)] == NONE {
+            if self.first_node[usize::from(domain)] == NONE && !ring.topology.is_vacant(member) {
                 self.first_node[usize::from(domain)] = member;
                 met.push((domain, member));
             }

@@ -1,4 +1,4 @@
-//! Pure: the sorted tokens of a ring, in four bytes each. A token is a hash of its node and its
+//! Pure: the sorted tokens of a ring, in four bytes each. A token is a hash of its place and its
 //! index, so the ring stores only those two, and hashes the few tokens that a search compares.
 
 use crate::topology::Topology;
@@ -17,7 +17,7 @@ const BUCKET_BITS_MAX: u32 = 14;
 /// Consecutive tokens of one member.
 #[derive(Debug, PartialEq, Eq)]
 struct Block {
-    node: NodeId,
+    place: NodeId,
     member: u16,
     first_index: u32,
 }
@@ -58,7 +58,7 @@ impl Tokens {
             for (index, token) in (0..).zip(tokens_of(topology, member)) {
                 if index % BLOCK_TOKENS == 0 {
                     tokens.blocks.push(Block {
-                        node: topology.node(member),
+                        place: topology.place(member),
                         member,
                         first_index: index,
                     });
@@ -108,15 +108,15 @@ impl Tokens {
 
 fn token_with_id(blocks: &[Block], id: u32) -> u64 {
     let block = &blocks[(id / BLOCK_TOKENS) as usize];
-    let hash = token(block.node, block.first_index + id % BLOCK_TOKENS);
+    let hash = token(block.place, block.first_index + id % BLOCK_TOKENS);
     hash & !MEMBER_MASK | u64::from(block.member)
 }
 
-/// Returns token `index` of a node: the seahash of the node id (8 bytes) and the index (4 bytes),
+/// Returns token `index` of a place: the seahash of its number (8 bytes) and the index (4 bytes),
 /// both little-endian.
-pub(crate) fn token(node: NodeId, index: u32) -> u64 {
+pub(crate) fn token(place: NodeId, index: u32) -> u64 {
     let mut bytes = [0; 12];
-    bytes[..8].copy_from_slice(&node.0.to_le_bytes());
+    bytes[..8].copy_from_slice(&place.0.to_le_bytes());
     bytes[8..].copy_from_slice(&index.to_le_bytes());
     seahash::hash(&bytes)
 }
@@ -128,7 +128,7 @@ pub(crate) fn member_of(token: u64) -> u16 {
 
 /// Returns a member's tokens with its index, unsorted.
 pub(crate) fn tokens_of(topology: &Topology, member: u16) -> impl Iterator<Item = u64> {
-    let node = topology.node(member);
+    let place = topology.place(member);
     let count = topology.tokens[usize::from(member)];
-    (0..count).map(move |index| token(node, index) & !MEMBER_MASK | u64::from(member))
+    (0..count).map(move |index| token(place, index) & !MEMBER_MASK | u64::from(member))
 }

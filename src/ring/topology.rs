@@ -13,7 +13,7 @@
 //! chunk, as a third zone would. Name all zones or none.
 
 use crate::epoch::{Epoch, Member};
-use dfs_core::types::NodeId;
+use dfs_core::types::{self, NodeId};
 use std::collections::HashMap;
 
 /// The failure domain levels, widest first. Each domain lies within one domain of the previous
@@ -27,6 +27,10 @@ pub(crate) const NODES: usize = 3;
 /// The members with nonzero weight, sorted by node id. A member index is a position in this order.
 pub(crate) struct Topology {
     pub(crate) nodes: Vec<NodeId>,
+    /// [`Member::place`] of each member.
+    pub(crate) places: Vec<NodeId>,
+    /// [`Member::vacated`] of each member.
+    pub(crate) vacated: Vec<Option<types::Epoch>>,
     /// Weight of each member, in units of capacity.
     pub(crate) weights: Vec<u32>,
     /// Token count of each member.
@@ -71,11 +75,22 @@ pub fn number_domains<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<[usi
 }
 
 impl Topology {
-    /// Builds the topology of a valid epoch.
+    /// Builds the topology of a valid epoch, with its vacancies.
     pub(crate) fn of(epoch: &Epoch) -> Topology {
-        let members = epoch.members.iter().filter(|member| member.weight > 0);
+        Topology::of_members(epoch, |member| member.weight > 0)
+    }
+
+    /// Builds the topology of the nodes that store chunks in a valid epoch.
+    pub(crate) fn without_vacancies(epoch: &Epoch) -> Topology {
+        Topology::of_members(epoch, Member::is_occupied)
+    }
+
+    fn of_members(epoch: &Epoch, is_included: fn(&Member) -> bool) -> Topology {
+        let members = epoch.members.iter().filter(|member| is_included(member));
         let mut topology = Topology {
             nodes: Vec::new(),
+            places: Vec::new(),
+            vacated: Vec::new(),
             weights: Vec::new(),
             tokens: Vec::new(),
             domains: Default::default(),
@@ -85,6 +100,8 @@ impl Topology {
         for (member, [zone, rack, host]) in members.clone().zip(number_domains(members)) {
             let node = topology.len();
             topology.nodes.push(member.node);
+            topology.places.push(member.place);
+            topology.vacated.push(member.vacated);
             topology.weights.push(member.weight);
             topology.tokens.push(epoch.tokens(member.weight));
             let path = [zone, rack, host, node];
@@ -113,5 +130,18 @@ impl Topology {
 
     pub(crate) fn node(&self, member: u16) -> NodeId {
         self.nodes[usize::from(member)]
+    }
+
+    pub(crate) fn place(&self, member: u16) -> NodeId {
+        self.places[usize::from(member)]
+    }
+
+    pub(crate) fn is_vacant(&self, member: u16) -> bool {
+        self.vacated[usize::from(member)].is_some()
+    }
+
+    /// Returns the epoch in which a node's place became a vacancy, if it is one.
+    pub(crate) fn vacated_in(&self, node: NodeId) -> Option<types::Epoch> {
+        self.vacated[self.nodes.binary_search(&node).ok()?]
     }
 }

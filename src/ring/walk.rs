@@ -25,10 +25,11 @@ const TOKEN_COST: u64 = 4;
 /// 3. Every machine builds the same ring from the same epoch.
 pub struct Ring {
     epoch: types::Epoch,
+    /// All places, with the vacancies. Tokens and walks use its member indexes.
     pub(crate) topology: Topology,
+    /// The nodes that store chunks.
+    pub(crate) occupied: Topology,
     pub(crate) tokens: Tokens,
-    /// See [`Ring::with_vacancies`].
-    pub(crate) before_removals: Option<Box<Ring>>,
 }
 
 impl Ring {
@@ -40,16 +41,9 @@ impl Ring {
         Ok(Ring {
             epoch: epoch.epoch,
             topology,
+            occupied: Topology::without_vacancies(epoch),
             tokens,
-            before_removals: None,
         })
-    }
-
-    /// Places the codes that are wider than this ring on `before_removals`, which also has removed
-    /// nodes. Their fragments get no owner, and all other fragments stay where they are.
-    pub fn with_vacancies(mut self, before_removals: Ring) -> Ring {
-        self.before_removals = Some(Box::new(before_removals));
-        self
     }
 
     /// Returns the epoch number.
@@ -57,9 +51,9 @@ impl Ring {
         self.epoch
     }
 
-    /// Returns the nodes with nonzero weight.
+    /// Returns the nodes that store chunks, sorted. Those of vacancies are not among them.
     pub fn nodes(&self) -> &[NodeId] {
-        &self.topology.nodes
+        &self.occupied.nodes
     }
 
     /// Returns the memory that the tokens take.
@@ -157,7 +151,7 @@ impl TokenWalk<'_> {
     /// domain lies within one domain of the previous level.
     fn round(&self, level: usize, start: usize, picks: &mut Picks) {
         let tokens = &self.ring.tokens;
-        let wanted = min(self.wanted, self.ring.topology.counts[level]);
+        let wanted = min(self.wanted, self.ring.occupied.counts[level]);
         let mut at = start;
         let mut misses = 0;
         while picks.len() < wanted {
@@ -185,7 +179,9 @@ impl TokenWalk<'_> {
         let topology = &self.ring.topology;
         let domain = topology.domain(level, member);
         let used = |pick: &u16| topology.domain(level, *pick) == domain;
-        !picks.iter().any(used) && !(self.down)(topology.node(member))
+        !picks.iter().any(used)
+            && !topology.is_vacant(member)
+            && !(self.down)(topology.node(member))
     }
 
     /// Returns the next token at or after `at` of an eligible node, or `None` if there is none.

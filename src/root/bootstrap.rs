@@ -118,5 +118,8 @@ fn member(node: &NodeInfo) -> RingMember {
         zone: node.zone.clone(),
         rack: node.rack.clone(),
         host: node.node,
+        place: node.node,
+        vacated: None,
+        lender: None,
     }
 }

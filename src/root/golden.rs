@@ -45,6 +45,9 @@ fn members() -> Vec<RingMember> {
         zone: "z".into(),
         rack: "r".into(),
         host: NodeId(2),
+        place: NodeId(1),
+        vacated: Some(Epoch(6)),
+        lender: Some(NodeId(4)),
     }]
 }
 

@@ -25,11 +25,9 @@ pub struct ScaleOptions {
 /// Returns `nodes` ring members of equal weight, spread over `zones`, with 40 nodes in a rack.
 pub(crate) fn members(nodes: u64, zones: u64) -> Vec<Member> {
     let member = |node: u64| Member {
-        node: NodeId(node + 1),
-        weight: 1_000,
         zone: format!("zone-{}", node % zones.max(1)),
         rack: format!("rack-{}", node / zones.max(1) / 40),
-        host: NodeId(node + 1),
+        ..Member::new(NodeId(node + 1), 1_000)
     };
     (0..nodes).map(member).collect()
 }

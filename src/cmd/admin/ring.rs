@@ -95,6 +95,11 @@ fn show(cx: &Context, ring: &RingInfo) -> Outcome {
     let epochs: Vec<String> = ring.epochs.iter().map(u64::to_string).collect();
     cx.out
         .line(format_args!("open epochs: {}", epochs.join(", ")))?;
+    if !ring.vacancies.is_empty() {
+        let nodes = join_nodes(&ring.vacancies, ", ");
+        cx.out
+            .line(format_args!("vacancies, left by nodes: {nodes}"))?;
+    }
     cx.out.text(shares_table(&ring.shares))
 }
 

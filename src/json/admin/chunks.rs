@@ -12,6 +12,7 @@ json_view! {
     pub struct RingJson(it: RingInfo) {
         "epochs": it.epochs,
         "shares": Vec::from_iter(it.shares.iter().map(ShareJson)),
+        "vacancies": it.vacancies,
     }
 }
 

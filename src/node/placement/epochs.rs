@@ -2,18 +2,18 @@
 //! once backfill is complete, and rotates the ticket keys.
 
 use crate::cluster::liveness::{ONLINE_WITHIN, rejects_chunks};
-use crate::cluster::topology::domains::member;
+use crate::cluster::topology::domains::stored_member;
+use crate::cluster::view::epochs::{candidates, ring_epoch};
 use crate::placement::component::Placement;
-use crate::placement::eviction::{
-    RingCandidate, add_vacancies, members_after_eviction, members_of_last_epoch,
-};
+use crate::placement::eviction::{RingCandidate, nodes_after_eviction, nodes_of_last_epoch};
 use crate::replica::group::RootGroup;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{Epoch, NodeId, Redundancy};
+use dfs_core::types::{Epoch, NodeId, Redundancy, ShardTime};
 use dfs_env::worker::{Errors, Worker};
-use dfs_proto::{NodeHeartbeat, NodeInfo, NodeState, RedundanciesInUse, RingEpoch, RingMember};
+use dfs_proto::{NodeHeartbeat, NodeInfo, NodeState, RedundanciesInUse, RingEpoch};
+use dfs_ring::{Candidate, Member, Standing};
 use dfs_root::{RootCommand, TicketKey};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,9 +25,14 @@ const TICKET_KEY_ROTATION_MS: u64 = 24 * 3_600_000;
 /// A node that is unresponsive for this long is left out of the next epoch.
 const RING_EVICTION_AFTER: Duration = Duration::from_secs(30 * 60);
 
+/// The cluster time at which the leader first saw each node that is outside the ring.
+type Arrivals = BTreeMap<NodeId, ShardTime>;
+
 /// Runs the root group leader's background work.
 #[derive(Default)]
-pub(crate) struct EpochWorker;
+pub(crate) struct EpochWorker {
+    arrivals: Arrivals,
+}
 
 impl Worker for EpochWorker {
     type Component = Placement;
@@ -39,9 +44,13 @@ impl Worker for EpochWorker {
 
     async fn work(&mut self, placement: &Arc<Placement>, errors: &Errors) {
         let Some(root) = placement.replicas.leading_root() else {
+            self.arrivals.clear();
             return;
         };
-        match placement.maintain_epochs_and_keys(&root).await {
+        match placement
+            .maintain_epochs_and_keys(&root, &mut self.arrivals)
+            .await
+        {
             Ok(()) => {}
             Err(error) if error.code.is_retryable() || error.code == Code::Unavailable => {}
             Err(error) => {
@@ -53,7 +62,11 @@ impl Worker for EpochWorker {
 }
 
 impl Placement {
-    async fn maintain_epochs_and_keys(&self, root: &RootGroup) -> Result<()> {
+    async fn maintain_epochs_and_keys(
+        &self,
+        root: &RootGroup,
+        arrivals: &mut Arrivals,
+    ) -> Result<()> {
         let (nodes, epochs, keys, record) = root.read(|view| {
             let record = dfs_root::cluster(view)?;
             let keys = dfs_root::ticket_keys(view)?;
@@ -64,35 +77,35 @@ impl Placement {
                 record,
             ))
         })?;
-        let newest = epochs.last().map_or(Epoch(0), |epoch| epoch.epoch);
+        let none = || dfs_ring::Epoch {
+            epoch: Epoch(0),
+            base: 1,
+            members: Vec::new(),
+        };
+        let current = epochs.last().map_or_else(none, ring_epoch);
+        let newest = current.epoch;
         let in_use = RedundanciesInUse::of(&record.extensions);
         let width = in_use.widest().map_or(0, Redundancy::width);
-        let current = epochs.last().map(|epoch| &epoch.members);
-        let mut wanted = self.desired_ring_members(root, &nodes, current.map(Vec::as_slice), width);
-        if epochs.len() + 1 >= dfs_root::EPOCHS_OPEN_MAX
-            && let Some(current) = current
-        {
-            wanted = members_of_last_epoch(current, wanted, width);
+        let in_ring = occupants(&current.members);
+        let mut wanted = self.desired_ring_nodes(root, &nodes, &in_ring, width);
+        let is_last = epochs.len() + 1 >= dfs_root::EPOCHS_OPEN_MAX;
+        if is_last {
+            wanted = nodes_of_last_epoch(&in_ring, wanted, width);
         }
-        if let Some(current) = current {
-            add_vacancies(&mut wanted, current, &nodes, &in_use);
-        }
-        if current != Some(&wanted)
+        let members =
+            current.next_members(&self.ring_candidates(root, &nodes, &in_ring, &wanted, arrivals));
+        let wanted = occupants(&members);
+        if members != current.members
             && epochs.len() < dfs_root::EPOCHS_OPEN_MAX
-            && wanted.iter().any(|member| member.weight > 0)
+            && !(is_last && in_ring.is_subset(&wanted))
+            && !wanted.is_empty()
         {
             tracing::info!(after = %newest, members = wanted.len(), "opening a new ring epoch");
-            let base = match epochs.last() {
-                Some(last) => {
-                    let members = wanted.iter().map(member).collect();
-                    crate::cluster::view::ring_epoch(last).next(members)?.base
-                }
-                None => 1,
-            };
+            let next = current.next(members)?;
             let command = RootCommand::OpenEpoch {
                 after: newest,
-                base,
-                members: wanted,
+                base: next.base,
+                members: next.members.into_iter().map(stored_member).collect(),
             };
             root.propose(command).await?;
             return Ok(());
@@ -118,35 +131,74 @@ impl Placement {
 
     /// Returns the nodes that should store chunks: members with a weight that are online, or are
     /// already in the ring and are not evicted. `width` is that of the widest listed redundancy.
-    fn desired_ring_members(
+    fn desired_ring_nodes(
         &self,
         root: &RootGroup,
         nodes: &[NodeInfo],
-        before: Option<&[RingMember]>,
+        in_ring: &BTreeSet<NodeId>,
         width: usize,
-    ) -> Vec<RingMember> {
+    ) -> BTreeSet<NodeId> {
         let now = self.env.clock.now();
         let liveness = self.cluster.liveness(root);
         let online = liveness.online(now);
-        let in_ring = |id: NodeId| {
-            let mut members = before.unwrap_or_default().iter();
-            members.any(|member| member.node == id)
-        };
         let eligible = nodes
             .iter()
             .filter(|info| info.state == NodeState::Member && info.weight > 0)
-            .filter(|info| online.contains(&info.node) || in_ring(info.node));
+            .filter(|info| online.contains(&info.node) || in_ring.contains(&info.node));
         let candidates = eligible.map(|info| {
             let last = liveness.last(info.node, now);
             let space = last.and_then(|(_, heartbeat)| heartbeat.chunk_space);
             RingCandidate {
-                info,
-                is_in_ring: in_ring(info.node),
+                node: info.node,
+                is_in_ring: in_ring.contains(&info.node),
                 is_silent: liveness.unresponsive_for(info.node, now) >= RING_EVICTION_AFTER,
                 has_disk: space.is_none_or(|space| space.total > 0),
             }
         });
-        members_after_eviction(candidates.collect(), width)
+        nodes_after_eviction(candidates.collect(), width)
+    }
+
+    /// Describes the nodes for the next epoch.
+    ///
+    /// A new node may be meant for one that has died a moment ago, and still counts as online. So it
+    /// waits until each node of its rack has sent a heartbeat since its arrival, or is offline.
+    fn ring_candidates(
+        &self,
+        root: &RootGroup,
+        nodes: &[NodeInfo],
+        in_ring: &BTreeSet<NodeId>,
+        wanted: &BTreeSet<NodeId>,
+        arrivals: &mut Arrivals,
+    ) -> Vec<Candidate> {
+        let time = self.cluster.peers().clock().now();
+        let is_outside =
+            |info: &&NodeInfo| info.state != NodeState::Removed && !in_ring.contains(&info.node);
+        let arrival = |node: NodeId| (node, arrivals.get(&node).copied().unwrap_or(time));
+        let outside = nodes.iter().filter(is_outside);
+        *arrivals = outside.map(|info| arrival(info.node)).collect();
+        let now = self.env.clock.now();
+        let offline_after = self.cluster.offline_after();
+        let liveness = self.cluster.liveness(root);
+        let staying = in_ring & wanted;
+        let offline = liveness.offline(staying.iter().copied(), now, offline_after);
+        let may_be_dead = |old: &NodeInfo, since: ShardTime| {
+            let last = liveness.last(old.node, now);
+            staying.contains(&old.node)
+                && old.node != self.local.id
+                && !offline.contains(&old.node)
+                && last.is_none_or(|(_, heartbeat)| heartbeat.time <= since)
+        };
+        let must_wait = |new: &NodeInfo, since: ShardTime| {
+            let is_neighbor = |old: &&NodeInfo| old.zone == new.zone && old.rack == new.rack;
+            let mut neighbors = nodes.iter().filter(is_neighbor);
+            neighbors.any(|old| may_be_dead(old, since))
+        };
+        candidates(nodes, &|info| match arrivals.get(&info.node) {
+            _ if !wanted.contains(&info.node) => Standing::Unwanted,
+            _ if offline.contains(&info.node) => Standing::Offline,
+            Some(since) if must_wait(info, *since) => Standing::Waiting,
+            _ => Standing::Wanted,
+        })
     }
 
     /// Returns whether the nodes of the newest epoch have the chunks that they should; see
@@ -156,7 +208,7 @@ impl Placement {
         root: &RootGroup,
         nodes: &[NodeInfo],
         epochs: &[RingEpoch],
-        wanted: &[RingMember],
+        wanted: &BTreeSet<NodeId>,
         in_use: &RedundanciesInUse,
     ) -> bool {
         let Some(newest) = epochs.last() else {
@@ -165,17 +217,15 @@ impl Placement {
         let at_epoch_limit =
             no_node_is_leaving(nodes, epochs) && epochs.len() + 1 >= dfs_root::EPOCHS_OPEN_MAX;
         let now = self.env.clock.now();
-        let wanted = wanted.iter().filter(|member| member.weight > 0);
-        let wanted: BTreeSet<NodeId> = wanted.map(|member| member.node).collect();
         let liveness = self.cluster.liveness(root);
-        let owners = newest.members.iter().filter(|member| member.weight > 0);
-        let members = owners.map(|member| {
-            let last = liveness.last(member.node, now);
+        let owners = occupants(&ring_epoch(newest).members);
+        let members = owners.into_iter().map(|node| {
+            let last = liveness.last(node, now);
             BackfillStatus {
-                wanted: wanted.contains(&member.node),
+                wanted: wanted.contains(&node),
                 clean: last.is_some_and(|(_, heartbeat)| heartbeat.clean_epoch >= newest.epoch),
                 full: last.is_some_and(|(_, heartbeat)| rejects_chunks(heartbeat)),
-                unresponsive_for: liveness.unresponsive_for(member.node, now),
+                unresponsive_for: liveness.unresponsive_for(node, now),
                 clean_scan_age: last
                     .and_then(|(age, heartbeat)| Some(age + last_clean_scan_age(heartbeat)?)),
             }
@@ -190,13 +240,19 @@ impl Placement {
     }
 }
 
+/// Returns the nodes that store chunks.
+fn occupants(members: &[Member]) -> BTreeSet<NodeId> {
+    let occupied = members.iter().filter(|member| member.is_occupied());
+    occupied.map(|member| member.node).collect()
+}
+
 /// Returns whether closing the older epochs makes no node removable together with its copies. A
 /// draining node would become removable, and so would one whose weight was set to zero while it is
 /// in an open epoch.
 fn no_node_is_leaving(nodes: &[NodeInfo], epochs: &[RingEpoch]) -> bool {
     let is_placed = |id: NodeId| {
         let mut members = epochs.iter().flat_map(|epoch| &epoch.members);
-        members.any(|member| member.node == id)
+        members.any(|member| member.node == id && member.vacated.is_none())
     };
     nodes.iter().all(|node| match node.state {
         NodeState::Member => node.weight > 0 || !is_placed(node.node),
@@ -399,13 +455,7 @@ mod tests {
         let epoch = RingEpoch {
             epoch: Epoch(1),
             base: 1,
-            members: vec![RingMember {
-                node: NodeId(1),
-                weight: 1,
-                zone: String::new(),
-                rack: String::new(),
-                host: NodeId(1),
-            }],
+            members: vec![stored_member(Member::new(NodeId(1), 1))],
             extensions: Default::default(),
         };
         let stays = |id, weight, state| {

@@ -223,9 +223,12 @@ impl Node {
 
     fn ring_info(&self) -> RingInfo {
         let view = self.cluster.view();
+        let members = newest_members(&view);
+        let vacancies = members.iter().filter(|member| member.vacated.is_some());
         RingInfo {
             epochs: view.rings.iter().map(|ring| ring.epoch().0).collect(),
-            shares: self.ring_shares(view.rings.newest(), &newest_members(&view)),
+            shares: self.ring_shares(view.rings.newest(), &members),
+            vacancies: vacancies.map(|member| member.node).collect(),
         }
     }
 
@@ -252,7 +255,7 @@ impl Node {
         let newest = newest.map(crate::cluster::view::ring_epoch);
         let newest =
             newest.ok_or_else(|| Error::unavailable("this node does not know the ring yet"))?;
-        let mut members = newest.members.clone();
+        let mut candidates = view.ring_candidates(&view.cluster.nodes);
         let mut node = view
             .cluster
             .nodes
@@ -260,16 +263,14 @@ impl Node {
             .map_or(NodeId(0), |info| info.node);
         for weight in weights {
             node = node.next();
-            members.push(dfs_ring::Member {
-                node,
-                weight: *weight,
-                zone: String::new(),
-                rack: String::new(),
-                host: node,
+            candidates.push(dfs_ring::Candidate {
+                member: dfs_ring::Member::new(node, *weight),
+                standing: dfs_ring::Standing::Wanted,
+                predecessor: None,
             });
         }
         let current = view.rings.newest();
-        let epoch = newest.next(members)?;
+        let epoch = newest.next(newest.next_members(&candidates))?;
         let planned = Ring::build(&epoch)?;
         Ok(PlanInfo {
             shares: self.ring_shares(&planned, &epoch.members),

@@ -134,6 +134,7 @@ async fn install_three_zone_view(process: &TestProcess) {
             node: NodeId(node),
             zone: format!("zone-{}", node % 3),
             host: NodeId(node),
+            place: NodeId(node),
             ..member.clone()
         })
         .collect();
@@ -201,6 +202,7 @@ async fn add_offline_node(process: &TestProcess) {
     let ring = &mut cluster.epochs[0];
     ring.members.push(RingMember {
         node: DEAD,
+        place: DEAD,
         ..ring.members[0].clone()
     });
     process.node.cluster.install_view(cluster).await.unwrap();

@@ -197,6 +197,11 @@ impl NodeInfo {
     pub fn name(&self) -> Option<String> {
         dfs_core::config::node_name(&self.extensions.get::<NodeName>()?.0).ok()
     }
+
+    /// Returns the node that this one has replaced with `--replace`.
+    pub fn predecessor(&self) -> Option<NodeId> {
+        self.extensions.get().map(|Predecessor(node)| node)
+    }
 }
 
 /// The `name` setting of a node, in its [`NodeInfo`].
@@ -244,6 +249,14 @@ impl dfs_core::types::Extension for MaxFailures {
     const TAG: u16 = 100;
 }
 
+/// The removed node that a node was started to replace, in its [`NodeInfo`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Predecessor(pub NodeId);
+
+impl dfs_core::types::Extension for Predecessor {
+    const TAG: u16 = 241;
+}
+
 /// One epoch of the ring.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingEpoch {
@@ -254,7 +267,7 @@ pub struct RingEpoch {
     pub extensions: Extensions,
 }
 
-/// A node of a ring epoch, with its weight and failure domains.
+/// A place in a ring epoch, with its node, weight and failure domains.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingMember {
     pub node: NodeId,
@@ -263,4 +276,11 @@ pub struct RingMember {
     pub rack: String,
     /// The lowest id of the members that advertise the same host.
     pub host: NodeId,
+    /// The number from which the tokens derive: the id of the first node that had this place.
+    pub place: NodeId,
+    /// The epoch in which the node left the ring, and the place became a vacancy. `None`: the node
+    /// stores chunks.
+    pub vacated: Option<Epoch>,
+    /// The absent node from which the place is borrowed. It gets the place back if it returns.
+    pub lender: Option<NodeId>,
 }

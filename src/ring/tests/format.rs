@@ -64,7 +64,8 @@ fn epoch_encoding_matches_golden_bytes() {
     };
     let bytes = codec::encode(&epoch);
     let expected = [
-        2, 7, 0xac, 2, 2, 1, 0xc8, 1, 1, b'z', 1, b'r', 1, 0xac, 2, 0x90, 3, 0, 0, 0xac, 2,
+        2, 7, 0xac, 2, 2, 1, 0xc8, 1, 1, b'z', 1, b'r', 1, 1, 0, 0, 0xac, 2, 0x90, 3, 0, 0, 0xac,
+        2, 0xac, 2, 0, 0,
     ];
     assert_eq!(bytes, expected);
     assert_eq!(codec::decode::<Epoch>(&bytes).unwrap(), epoch);
@@ -139,9 +140,10 @@ fn the_base_stays_until_the_mean_weight_has_doubled_or_halved() {
 fn invalid_epochs_are_rejected() {
     let good = Epoch::first(equal(3, 0)).unwrap();
     good.check().unwrap();
-    let broken: [fn(&mut Epoch); 6] = [
+    let broken: [fn(&mut Epoch); 7] = [
         |epoch| epoch.members.reverse(),
         |epoch| epoch.members[1].node = NodeId(1),
+        |epoch| epoch.members[1].place = NodeId(1),
         |epoch| epoch.base = 0,
         |epoch| epoch.base = 49,
         |epoch| epoch.members[0].weight = u32::MAX,

@@ -6,6 +6,7 @@ mod fragments;
 mod measure;
 mod open;
 mod properties;
+mod succession;
 
 use crate::epoch::{Epoch, Member};
 use crate::walk::Ring;
@@ -14,11 +15,9 @@ use dfs_core::types::{ChunkHash, NodeId};
 /// Creates a member. An empty zone or rack means unnamed.
 fn member(node: u64, weight: u32, zone: &str, rack: &str) -> Member {
     Member {
-        node: NodeId(node),
-        weight,
         zone: zone.into(),
         rack: rack.into(),
-        host: NodeId(node),
+        ..Member::new(NodeId(node), weight)
     }
 }
 

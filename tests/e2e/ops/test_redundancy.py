@@ -314,7 +314,7 @@ def small_cluster():
 
 @pytest.mark.slow
 @pytest.mark.root
-def test_full_survivors_exchange_their_fragments_when_a_node_is_replaced(small_cluster):
+def test_full_survivors_exchange_their_fragments_when_a_larger_node_replaces_one(small_cluster):
     cluster, files = small_cluster, {}
     make(cluster, "/full", CODED)
     # One at a time and of one size, so that the space of an old fragment suffices for a new one.
@@ -328,7 +328,8 @@ def test_full_survivors_exchange_their_fragments_when_a_node_is_replaced(small_c
 
     *survivors, lost = cluster.nodes
     lost.kill()
-    cluster.add_node(args=["--capacity", "1GiB"])
+    # An equal node would leave all other fragments where they are.
+    cluster.add_node(args=["--capacity", "4GiB"])
     remove = ["node", "remove", lost.id, "--force"]
     until(lambda: cluster.dfs(*remove, status=None).returncode == 0, "the node is removed", interval=1)
 

@@ -96,8 +96,8 @@ pub fn host_of(address: &str) -> Option<String> {
     }
 }
 
-/// Describes nodes, given in the order of their ids, as ring members. A host is identified by its
-/// first node, so that a change of address alone does not change the ring.
+/// Describes nodes, given in the order of their ids, as ring members in places of their own. A host is
+/// identified by its first node, so that a change of address alone does not change the ring.
 pub fn ring_members<'a>(nodes: impl Iterator<Item = &'a NodeInfo>) -> Vec<RingMember> {
     let mut first_on: BTreeMap<String, NodeId> = BTreeMap::new();
     let describe = |info: &NodeInfo| RingMember {
@@ -109,6 +109,9 @@ pub fn ring_members<'a>(nodes: impl Iterator<Item = &'a NodeInfo>) -> Vec<RingMe
             Some(host) => *first_on.entry(host).or_insert(info.node),
             None => info.node,
         },
+        place: info.node,
+        vacated: None,
+        lender: None,
     };
     nodes.map(describe).collect()
 }
@@ -121,6 +124,23 @@ pub fn member(member: &RingMember) -> dfs_ring::Member {
         zone: member.zone.clone(),
         rack: member.rack.clone(),
         host: member.host,
+        place: member.place,
+        vacated: member.vacated,
+        lender: member.lender,
+    }
+}
+
+/// The inverse of [`member`].
+pub fn stored_member(member: dfs_ring::Member) -> RingMember {
+    RingMember {
+        node: member.node,
+        weight: member.weight,
+        zone: member.zone,
+        rack: member.rack,
+        host: member.host,
+        place: member.place,
+        vacated: member.vacated,
+        lender: member.lender,
     }
 }
 

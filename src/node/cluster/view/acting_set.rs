@@ -1,9 +1,11 @@
 //! Computes from the cluster view which nodes store a chunk.
 
 use crate::cluster::view::ClusterState;
+use crate::cluster::view::epochs::candidates;
 use dfs_core::limits::PARITY_FRAGMENTS_MAX;
 use dfs_core::types::{ChunkId, Epoch, FragmentId, NodeId};
-use dfs_ring::Placement;
+use dfs_proto::NodeInfo;
+use dfs_ring::{Candidate, Placement, Standing};
 
 /// Extra ring nodes that are considered as handoff nodes for replicas.
 const HANDOFF_NODES_MAX: usize = 3;
@@ -74,6 +76,21 @@ impl ClusterState {
     /// Returns whether a node is down or has missed recent heartbeats.
     pub fn is_silent(&self, node: NodeId) -> bool {
         self.is_down(node) || !(self.online.is_empty() || self.online.contains(&node))
+    }
+
+    /// Describes these nodes for an estimate of the next epoch.
+    pub fn ring_candidates(&self, nodes: &[NodeInfo]) -> Vec<Candidate> {
+        let ring = self.rings.newest().nodes();
+        candidates(nodes, &|info| {
+            if !self.is_down(info.node) {
+                Standing::Wanted
+            } else if ring.binary_search(&info.node).is_ok() {
+                Standing::Offline
+            } else {
+                // An evicted node stays out of the ring while it is down.
+                Standing::Unwanted
+            }
+        })
     }
 
     /// Returns the ring epoch under which new chunks are placed.

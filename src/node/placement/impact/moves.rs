@@ -2,14 +2,13 @@
 //! ring and the membership planner that would do the work. Chunks are assumed to be spread evenly
 //! over the ring.
 
-use crate::cluster::topology::domains::{member, ring_members};
 use crate::cluster::topology::exposure::{sample_chunks, write_tolerance};
 use crate::cluster::topology::tolerance::Tolerance;
 use crate::placement::impact::survey::{Survey, TopologyChange};
 use crate::placement::member_plan::{MemberPlanner, MemberState, tie_breaker};
 use dfs_core::error::Result;
 use dfs_core::types::{NodeId, Redundancy, ReplicaId};
-use dfs_proto::{GroupLocation, Moves, NodeInfo, NodeState, Receiver};
+use dfs_proto::{GroupLocation, Moves, Receiver};
 use dfs_ring::{Ring, compute_movement};
 use dfs_store::reserve::LOW_SPACE_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +38,9 @@ pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &TopologyChange) ->
     let is_down = |node: NodeId| survey.view.is_down(node) || change.absent.contains(&node);
     let epoch = epoch_after(survey, change)?;
     let mut running = epoch.clone();
-    running.members.retain(|it| !is_down(it.node));
+    running
+        .members
+        .retain(|it| !it.is_occupied() || !is_down(it.node));
     let after = Ring::build(&running)?;
     let tolerance = survey.view.tolerance_with(&change.records);
     let (replicas, spare_voters) = replica_moves(survey, change, tolerance);
@@ -47,14 +48,7 @@ pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &TopologyChange) ->
     let mut tolerated = spare_voters;
     for redundancy in survey.redundancies() {
         let shares = if redundancy.is_erasure_coded() {
-            let planned = Ring::build(&epoch)?;
-            // A removal below the code's width leaves a vacancy, so the other owners stay the same.
-            let owners: &Ring = if planned.nodes().len() < redundancy.width() {
-                survey.view.rings.newest()
-            } else {
-                &planned
-            };
-            fragment_shares(survey, owners, redundancy, &is_down)
+            fragment_shares(survey, &Ring::build(&epoch)?, redundancy, &is_down)
         } else {
             replica_shares(ring, &after, redundancy.width())
         };
@@ -99,12 +93,7 @@ fn epoch_after(survey: &Survey, change: &TopologyChange) -> Result<dfs_ring::Epo
     if !change.opens_epoch {
         return Ok(newest);
     }
-    let stores = |info: &&NodeInfo| info.state == NodeState::Member && info.weight > 0;
-    let mut members = ring_members(change.records.iter().filter(stores));
-    // An evicted node stays out of the ring while it is down.
-    let in_ring = survey.view.rings.newest().nodes();
-    members.retain(|it| !survey.view.is_down(it.node) || in_ring.contains(&it.node));
-    newest.next(members.iter().map(member).collect())
+    newest.next(newest.next_members(&survey.view.ring_candidates(&change.records)))
 }
 
 /// Computes the shares of a replica count from the rings of the running nodes.

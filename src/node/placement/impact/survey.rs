@@ -41,7 +41,7 @@ impl Survey {
         let mut epoch = self.newest_epoch()?;
         epoch
             .members
-            .retain(|member| !self.view.is_down(member.node));
+            .retain(|member| !member.is_occupied() || !self.view.is_down(member.node));
         Ring::build(&epoch)
     }
 

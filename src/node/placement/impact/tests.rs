@@ -300,7 +300,7 @@ fn owners_that_share_no_sampled_chunk_still_cannot_stop_together() {
 }
 
 #[test]
-fn a_stop_moves_only_the_fragments_of_the_node_and_a_drain_moves_more() {
+fn a_stop_a_drain_and_a_removal_move_only_the_fragments_of_the_node() {
     let stop = NodeChange::Stop(NodeSelection {
         nodes: vec![NodeId(6)],
         ..NodeSelection::default()
@@ -309,7 +309,11 @@ fn a_stop_moves_only_the_fragments_of_the_node_and_a_drain_moves_more() {
     let stopped = moves_of(&seven, &stop);
     assert!(stopped.bytes.abs_diff(STORED_BYTES) < STORED_BYTES / 10);
     assert_eq!(stopped.failures_tolerated, 2);
-    assert!(moves_of(&seven, &NodeChange::Drain(NodeId(6))).bytes > stopped.bytes);
+    for change in [NodeChange::Drain(NodeId(6)), NodeChange::Remove(NodeId(6))] {
+        assert_eq!(moves_of(&seven, &change).bytes, stopped.bytes);
+    }
+    let rebuilt = storing("4+2", "- - - - - - -", &[6]);
+    assert_eq!(moves_of(&rebuilt, &NodeChange::Remove(NodeId(6))).bytes, 0);
     let without_spare = moves_of(&storing("4+2", "- - - - - -", &[]), &stop);
     assert_eq!(
         (without_spare.bytes, without_spare.failures_tolerated),

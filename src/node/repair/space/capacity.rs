@@ -20,7 +20,7 @@ type Domains = [usize; 4];
 fn ring_members(view: &ClusterState) -> Vec<dfs_ring::Member> {
     let newest = view.cluster.epochs.last();
     let mut members = newest.map_or_else(Vec::new, |epoch| ring_epoch(epoch).members);
-    members.retain(|member| member.weight > 0);
+    members.retain(dfs_ring::Member::is_occupied);
     members
 }
 

@@ -7,7 +7,7 @@ use crate::status::health::checks::{Facts, critical, warning};
 use dfs_core::limits::COPIES;
 use dfs_core::text::Count;
 use dfs_core::types::{NodeId, Redundancy};
-use dfs_proto::{HealthCheck, LostFile, LostFiles, NodeState, RingHealth, VersionState};
+use dfs_proto::{HealthCheck, LostFile, LostFiles, NodeInfo, NodeState, RingHealth, VersionState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Files that the check `data_unavailable` names. Its message is one line.
@@ -245,11 +245,29 @@ fn check_ring_membership(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) {
     for info in facts.view.members() {
         let stores_chunks = info.state == NodeState::Member && info.weight > 0;
         if !ring.remove(&info.node) && stores_chunks && !facts.is_down(info.node) {
-            warn(info.node, "is not in the ring yet");
+            warn(info.node, &describe_wait(facts, info));
         }
     }
     for node in ring {
         warn(node, "was removed but is still in the ring");
+    }
+}
+
+/// Says that a node is not in the ring, and names the silent node whose place it may get.
+fn describe_wait(facts: &Facts<'_>, new: &NodeInfo) -> String {
+    let ring = facts.view.rings.newest().nodes();
+    let is_awaited = |old: &&NodeInfo| {
+        (old.zone == new.zone && old.rack == new.rack && ring.contains(&old.node))
+            && facts.is_down(old.node)
+            && !facts.observed.offline.contains(&old.node)
+    };
+    let what = "is not in the ring yet";
+    match facts.view.members().find(is_awaited) {
+        Some(NodeInfo { node, .. }) => format!(
+            "{what}: it may be meant for the place of node {node}, and waits until that returns, is \
+             offline or is removed"
+        ),
+        None => what.to_owned(),
     }
 }
 

@@ -93,6 +93,7 @@ pub async fn add_peers(process: &TestProcess, service: Arc<dyn Service>) -> Vec<
         });
         cluster.epochs[0].members.push(RingMember {
             node,
+            place: node,
             ..member.clone()
         });
         endpoints.push(endpoint);
