@@ -24,7 +24,7 @@ use crate::placement::faults::{FaultWorker, StepDownWorker};
 use crate::placement::membership::{MembershipWorker, StaleReplicaWorker};
 use crate::placement::redundancies::RedundancyWorker;
 use crate::repair::backfill::BackfillWorker;
-use crate::repair::disks::{DiskCheckWorker, DiskDrainWorker};
+use crate::repair::disks::{AdoptionWorker, DiskCheckWorker, DiskDrainWorker};
 use crate::repair::gc::GcWorker;
 use crate::repair::log::LogRepairWorker;
 use crate::repair::records::RecordRepairWorker;
@@ -99,5 +99,8 @@ pub(crate) fn start(node: &Arc<Node>) {
     if node.storage.chunk_store().has_chunk_dirs() {
         runner.spawn::<DiskCheckWorker>(spawn, &node.repair);
         runner.spawn::<DiskDrainWorker>(spawn, &node.repair);
+    }
+    if !node.storage.chunk_store().unverified_disks().is_empty() {
+        runner.spawn::<AdoptionWorker>(spawn, &node.repair);
     }
 }

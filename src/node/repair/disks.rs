@@ -54,3 +54,38 @@ impl Worker for DiskDrainWorker {
         }
     }
 }
+
+/// Verifies the chunks of the disks that this node has adopted from its predecessor.
+#[derive(Default)]
+pub(crate) struct AdoptionWorker {
+    is_done: bool,
+}
+
+impl Worker for AdoptionWorker {
+    type Component = Repair;
+    const NAME: &'static str = "disk adoption";
+    const WORKS_FIRST: bool = true;
+
+    async fn wait(&mut self, _: &Arc<Repair>) {
+        tokio::time::sleep(DRAIN_INTERVAL).await;
+    }
+
+    async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
+        let disks = repair.storage.chunk_store();
+        match disks.verify_adopted(&repair.throttle).await {
+            Ok(()) => {
+                tracing::info!("verified the adopted chunk disks");
+                self.is_done = true;
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot verify the adopted chunk disks; retrying soon");
+                errors.record(&error);
+            }
+        }
+        repair.chunks.repair_queue().request_scan();
+    }
+
+    fn is_done(&self) -> bool {
+        self.is_done
+    }
+}

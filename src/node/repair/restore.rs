@@ -36,7 +36,13 @@ impl Repair {
         }
         assigned.retain(|(fragment, _)| !scan.is_known_missing(fragment));
         let missing = self.filter_missing(&assigned).await?;
-        for part in missing.chunks(SURVEYED_CHUNKS_MAX) {
+        // Those on an adopted disk need no fetch, but are missing until they are verified.
+        let chunks = self.storage.chunk_store();
+        let absent = chunks.without_unverified(missing.clone()).await?;
+        let unverified = (missing.len() - absent.len()) as u64;
+        scan.unverified += unverified;
+        scan.missing += unverified;
+        for part in absent.chunks(SURVEYED_CHUNKS_MAX) {
             self.add_to_backlog(part, scan).await;
         }
         self.backfill

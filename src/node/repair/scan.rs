@@ -60,6 +60,8 @@ pub(crate) struct BackfillScan {
     pub wanted: DistinctChunks,
     /// Wanted chunks that are still missing after the scan.
     pub missing: u64,
+    /// Missing chunks that are on an adopted disk, and wait for its verification.
+    pub unverified: u64,
     /// Missing chunks of which all nodes together have too few intact fragments.
     pub lost: u64,
     /// Chunks that cannot be read without offline nodes. This node may have its own fragment.
@@ -217,7 +219,8 @@ impl ScanBackoff {
     /// Returns the delay after a complete scan. `topology_changed` says that it was the first scan
     /// under its epoch and set of offline nodes.
     pub fn after_scan(&mut self, scan: &BackfillScan, topology_changed: bool) -> Duration {
-        let left = (scan.missing, scan.lost);
+        // The verification of a disk takes hours, and needs no scans.
+        let left = (scan.missing - scan.unverified, scan.lost);
         let changed = topology_changed || scan.moved > 0 || left != self.last_counts;
         self.last_counts = left;
         self.failure_delay = Duration::ZERO;

@@ -119,6 +119,14 @@ impl Status {
             };
             problems.extend(disk.warning.map(|what| (code, what)));
         }
+        for (dir, percent) in self.storage.chunk_store().unverified_disks() {
+            let what = format!(
+                "it has verified {percent} % of the adopted disk {}; the other chunks there count \
+                 as missing so far",
+                dir.display()
+            );
+            problems.push(("disk_unverified", what));
+        }
         if let Err(error) = self.storage.ensure_chunk_space() {
             let what = format!("it accepts no new data ({})", error.message);
             problems.push(("disk_full", what));

@@ -170,13 +170,13 @@ impl Core {
         Ok(location.filter(|location| !self.is_unusable(&id, location)))
     }
 
-    /// Returns true if the copy is quarantined or its pack cannot be opened.
+    /// Returns true if the copy is quarantined or unverified, or its pack cannot be opened.
     pub fn is_unusable(&self, id: &FragmentId, location: &Location) -> bool {
         let unopenable = match location {
             Location::Pack { address, .. } => self.packs.is_unopenable(address.pack),
             Location::File { .. } => false,
         };
-        unopenable || self.quarantine.contains(id)
+        unopenable || self.quarantine.contains(id) || self.quarantine.is_unverified(id)
     }
 
     /// Opens a chunk and verifies its outboard. Reads and verifies a record that has none.

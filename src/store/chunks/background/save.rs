@@ -5,13 +5,19 @@
 //!
 //! `DIR/damaged-chunks` is a state file whose body is the 32-byte hashes. If it is lost, the scrub
 //! finds the corrupt copies again.
+//!
+//! `DIR/unverified` exists on an adopted disk until all its chunks are verified. Its body is the hash
+//! from which they are not. It is saved after the quarantine, so it never passes an unlisted corrupt copy.
 
 use crate::chunks::check;
 use crate::chunks::core::Core;
-use crate::chunks::hash::next_hash;
+use crate::chunks::hash::{FIRST_HASH, next_hash};
 use crate::chunks::quarantine::QUARANTINED_MAX;
-use crate::state_file::{BodyBytes, StateFile};
+use crate::state_file::{BodyBytes, Contents, StateFile};
+use dfs_core::error::{Error, Result};
 use dfs_core::types::ChunkHash;
+use dfs_env::Disk;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +30,14 @@ const FILE: StateFile<Vec<ChunkHash>> = StateFile {
     body_bytes: BodyBytes::AtMost(QUARANTINED_MAX * HASH_BYTES),
     encode: |hashes| encode(hashes),
     decode,
+};
+const UNVERIFIED: StateFile<ChunkHash> = StateFile {
+    name: "unverified",
+    description: "the progress of the disk's verification",
+    magic: b"dfs-unvf",
+    body_bytes: BodyBytes::Fixed(HASH_BYTES),
+    encode: |hash| hash.0.to_vec(),
+    decode: |body| body.try_into().ok().map(ChunkHash),
 };
 const HASH_BYTES: usize = 32;
 /// Delay before saving. Corruption often comes in bursts, and each save rewrites the entire file.
@@ -59,14 +73,48 @@ pub(crate) async fn restore_quarantine(core: &Arc<Core>, dir: &Path) {
     }
 }
 
+/// Durably declares all chunks in a directory unverified. Its store must not be open.
+pub(crate) async fn mark_unverified(disk: &dyn Disk, dir: &Path) -> Result<()> {
+    UNVERIFIED.write(disk, dir, &FIRST_HASH).await
+}
+
+/// Takes the unverified chunks of an adopted disk out of use. Call it before the store is used.
+pub(crate) async fn restore_unverified(core: &Core, dir: &Path) -> Result<()> {
+    let from = match UNVERIFIED.read(&*core.env.disk, dir).await? {
+        Contents::Missing => return Ok(()),
+        Contents::Intact(from) => from,
+        Contents::Corrupt | Contents::Unreadable(_) => FIRST_HASH,
+    };
+    core.quarantine.set_unverified_from(Some(from));
+    Ok(())
+}
+
+/// Saves the hash from which chunks are unverified. A removal that a crash undoes only repeats work.
+async fn save_unverified(disk: &dyn Disk, dir: &Path, from: Option<ChunkHash>) -> Result<()> {
+    if let Some(from) = from {
+        return UNVERIFIED.write(disk, dir, &from).await;
+    }
+    let path = UNVERIFIED.path(dir);
+    match disk.remove(&path).await {
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io("remove", &path, &e)),
+        _ => Ok(()),
+    }
+}
+
 /// Saves the quarantine after each change, until the store is dropped.
 pub(crate) async fn save_quarantine(core: Arc<Core>, dir: PathBuf, mut stop: watch::Receiver<()>) {
     let mut pause = SAVE_DELAY;
     while debounce(&core.quarantine.changed, pause, &mut stop).await {
+        let is_adopted = core.quarantine.is_adopted();
+        let from = core.quarantine.unverified_from();
         let mut hashes = Vec::from_iter(core.quarantine.all().iter().map(|id| id.chunk.hash));
         hashes.dedup();
         pause = SAVE_DELAY;
-        if let Err(error) = FILE.write(&*core.env.disk, &dir, &hashes).await {
+        let mut saved = FILE.write(&*core.env.disk, &dir, &hashes).await;
+        if saved.is_ok() && is_adopted {
+            saved = save_unverified(&*core.env.disk, &dir, from).await;
+        }
+        if let Err(error) = saved {
             tracing::warn!(%error, "cannot save the list of corrupt chunks; will retry");
             core.quarantine.changed.notify_one();
             pause = RETRY_DELAY;

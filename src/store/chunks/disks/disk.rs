@@ -1,6 +1,7 @@
 //! One chunk disk: opening its store, its free space, and the periodic check that finds a failure
 //! before a request does.
 
+use crate::chunks::background::save::{mark_unverified, restore_unverified};
 use crate::chunks::disks::access::{DiskAccess, DiskLock};
 use crate::chunks::disks::files::{
     DiskOwner, MARKER, MARKER_BYTES_MAX, Marker, PROBE, REPLACE, index_path,
@@ -10,6 +11,7 @@ use crate::chunks::disks::watched::{Health, WatchedDisk, is_disk_error};
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::quarantine::QUARANTINED_MAX;
 use crate::chunks::store::ChunkStore;
+use crate::state_file::Contents;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
@@ -65,13 +67,19 @@ impl LockedDir {
         Ok(LockedDir { disk, id, lock })
     }
 
-    /// Returns the disk's marker, and writes it first if the disk is new.
+    /// Returns the disk's marker, and writes it first if the disk is new or adopted.
     async fn mark(&self, setup: &Setup, dir: &Path) -> Result<Marker> {
         let marker = Marker {
             owner: setup.owner,
             id: self.id.unwrap_or_else(|| setup.env.rng.u64()),
         };
         if self.id.is_none() {
+            match MARKER.read(&*self.disk, dir).await? {
+                // Before the marker, or a crash would leave an own disk whose chunks all count.
+                Contents::Intact(_) => mark_unverified(&*self.disk, dir).await?,
+                Contents::Unreadable(error) => return Err(error),
+                Contents::Missing | Contents::Corrupt => {}
+            }
             MARKER.write(&*self.disk, dir, &marker).await?;
         }
         let replace = dir.join(REPLACE);
@@ -181,8 +189,10 @@ impl ChunkDisk {
             setup.env.run_blocking(removal).await?;
             return Err(Error::failed(why));
         }
+        let store = opened?;
+        restore_unverified(&store.core, dir).await?;
         let open = OpenDisk {
-            store: opened?,
+            store,
             _lock: Some(locked.lock),
         };
         Ok(ChunkDisk {

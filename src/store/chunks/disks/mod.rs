@@ -5,6 +5,7 @@
 //! # Files
 //! Each line uses only the lines below it.
 //! - `rebalance`: gives each disk the share of the chunks that `balance` computes.
+//! - `adoption`: verifies the disks that the node has taken over from its predecessor.
 //! - `lookup`, `write`, `consolidate`: the operations on chunks. `hung`: the disks that hang.
 //! - `set`: `ChunkDisks`, its free space, and the check and replacement of its disks.
 //! - `plan`: decides at startup which directory is which disk, and rejects bad ones.
@@ -34,8 +35,10 @@
 //! 4. A move removes the old copy only after all lookups that began before the new one have ended.
 //!    So no lookup misses a chunk that is being moved.
 //! 5. A removal waits for a move of its chunk, which would otherwise bring the chunk back.
+//! 6. A chunk of an adopted disk counts as absent until it is verified, also after a restart.
 
 mod access;
+mod adoption;
 mod balance;
 mod consolidate;
 mod disk;

@@ -4,6 +4,7 @@
 //! | the directory | was in the list | is new |
 //! |---|---|---|
 //! | has this node's marker | used | used |
+//! | has the marker of this node's predecessor | adopted | adopted |
 //! | has another node's marker | rejected | rejected |
 //! | has no intact marker, but the file `replace` | initialized | initialized |
 //! | has no marker | failed | initialized if it is empty, otherwise rejected |
@@ -19,6 +20,7 @@ use crate::chunks::disks::watched::WatchedDisk;
 use crate::state_file::Contents;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::DISKS_MAX;
+use dfs_core::types::{ClusterId, NodeId};
 use dfs_env::{Disk, Env};
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -39,7 +41,7 @@ pub(super) enum DirContents {
     Own(u64),
     /// A disk of another node.
     Foreign(DiskOwner),
-    /// The file `replace`, and no intact marker.
+    /// The file `replace`, and no intact marker; or a disk to adopt. Either gets a new marker.
     Replacement,
     /// Nothing, or the directory does not exist.
     Empty,
@@ -85,6 +87,7 @@ pub struct DiskPlan {
     pub(super) list: DiskList,
     pub(super) disks: Vec<PlannedDisk>,
     capacity: Option<u64>,
+    first_adopted: Option<(PathBuf, ClusterId)>,
 }
 
 impl DiskPlan {
@@ -101,6 +104,19 @@ impl DiskPlan {
         named: &[PathBuf],
         owner: Option<DiskOwner>,
     ) -> Result<DiskPlan> {
+        DiskPlan::adopting(env, access, data, named, owner, None).await
+    }
+
+    /// Like [`DiskPlan::new`], and also accepts the disks of `predecessor`. Attach the plan only if
+    /// it has an `owner`, and that node has been removed for good.
+    pub async fn adopting(
+        env: &Env,
+        access: Arc<dyn DiskAccess>,
+        data: &Path,
+        named: &[PathBuf],
+        owner: Option<DiskOwner>,
+        predecessor: Option<NodeId>,
+    ) -> Result<DiskPlan> {
         ensure_separate(data, named)?;
         let before = DiskList::read(&*env.disk, data).await?;
         let mut list = DiskList {
@@ -114,12 +130,8 @@ impl DiskPlan {
         let known = before.active.iter().chain(&before.draining);
         let omitted = known.filter(|dir| !list.active.contains(dir));
         let dirs: Vec<PathBuf> = list.active.iter().chain(omitted).cloned().collect();
-        let mut looks = Vec::new();
-        for dir in &dirs {
-            let disk = WatchedDisk::new(access.disk(dir));
-            looks.push(async move { inspect(&*disk, dir, owner).await });
-        }
-        let found = join_all(looks).await;
+        let mut found = inspect_all(&*access, &dirs, owner).await;
+        let first_adopted = adopt(&dirs, &mut found, owner, predecessor);
         // Lock only after all directories have passed, because locking writes to them.
         let mut accepted = Vec::new();
         let mut ids = BTreeMap::new();
@@ -163,6 +175,7 @@ impl DiskPlan {
             list,
             disks,
             capacity: None,
+            first_adopted,
         };
         plan.measure(env, data).await;
         Ok(plan)
@@ -172,6 +185,11 @@ impl DiskPlan {
     /// has no chunk directory but its data directory.
     pub fn capacity(&self) -> Option<u64> {
         self.capacity
+    }
+
+    /// Returns the first directory to adopt, with the cluster that the markers of all of them name.
+    pub fn first_adopted(&self) -> Option<&(PathBuf, ClusterId)> {
+        self.first_adopted.as_ref()
     }
 
     async fn measure(&mut self, env: &Env, data: &Path) {
@@ -203,6 +221,41 @@ impl DiskPlan {
         }
         self.capacity = Some(total_space(spaces).total);
     }
+}
+
+async fn inspect_all(
+    access: &dyn DiskAccess,
+    dirs: &[PathBuf],
+    owner: Option<DiskOwner>,
+) -> Vec<DirContents> {
+    let mut looks = Vec::new();
+    for dir in dirs {
+        let disk = WatchedDisk::new(access.disk(dir));
+        looks.push(async move { inspect(&*disk, dir, owner).await });
+    }
+    join_all(looks).await
+}
+
+/// Lets the predecessor's disks get new markers, and returns the first. They must be from the owner's
+/// cluster, or without an owner all from one.
+fn adopt(
+    dirs: &[PathBuf],
+    found: &mut [DirContents],
+    owner: Option<DiskOwner>,
+    predecessor: Option<NodeId>,
+) -> Option<(PathBuf, ClusterId)> {
+    let mut cluster = owner.map(|own| own.cluster);
+    let mut first = None;
+    for (dir, found) in dirs.iter().zip(found) {
+        if let DirContents::Foreign(other) = *found
+            && Some(other.node) == predecessor
+            && *cluster.get_or_insert(other.cluster) == other.cluster
+        {
+            first.get_or_insert((dir.clone(), other.cluster));
+            *found = DirContents::Replacement;
+        }
+    }
+    first
 }
 
 /// Checks that no directory is named twice or contains another, and that none collides with the
@@ -299,10 +352,19 @@ pub(super) fn foreign_disk_error(dir: &Path, other: DiskOwner, own: Option<DiskO
         Some(_) => format!("node {node} of another cluster ({cluster})"),
         None => format!("node {node} of cluster {cluster}, and this node is new"),
     };
+    let hint = match own {
+        Some(_) => {
+            "check --data, --chunks and the mounts; erase this directory only once its data is \
+                    stored elsewhere"
+                .to_owned()
+        }
+        None => format!(
+            "check --data, --chunks and the mounts; if node {node} is lost, join its cluster with \
+             --replace {node} to keep the chunks; otherwise a new node needs empty directories, also \
+             in an upgrade, so erase this one only once its data is stored elsewhere"
+        ),
+    };
     Error::usage(format!("this chunk directory belongs to {whose}"))
         .at(dir.display())
-        .hint(
-            "check --data, --chunks and the mounts; a new node needs empty directories, also in an \
-             upgrade, so erase this one only once its data is stored elsewhere",
-        )
+        .hint(hint)
 }

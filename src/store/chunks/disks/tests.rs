@@ -1,5 +1,6 @@
 //! Tests of a node's chunk disks, each on a simulated disk of its own.
 
+mod adoption;
 mod rebalancing;
 
 use crate::chunks::disks::files::{DiskList, DiskOwner, LIST, MARKER, Marker};
@@ -32,6 +33,8 @@ struct Host {
     disks: BTreeMap<&'static str, SimDisk>,
     process: Option<SimHandles>,
     starts: u64,
+    /// The node whose disks the next start may adopt.
+    predecessor: Option<NodeId>,
 }
 
 impl Host {
@@ -41,6 +44,7 @@ impl Host {
             disks: disks.map(|(dir, seed)| (dir, SimDisk::new(seed))).collect(),
             process: None,
             starts: 0,
+            predecessor: None,
         }
     }
 
@@ -79,7 +83,8 @@ impl Host {
         let data = Path::new(DATA);
         env.disk.create_dir(data).await.unwrap();
         let named: Vec<PathBuf> = named.iter().map(PathBuf::from).collect();
-        let plan = DiskPlan::new(&env, Arc::new(access), data, &named, owner).await?;
+        let access = Arc::new(access);
+        let plan = DiskPlan::adopting(&env, access, data, &named, owner, self.predecessor).await?;
         let options = ChunkOptions {
             pack_chunk_bytes_max: 2_048,
             pack_bytes_max: 16 << 10,
@@ -92,7 +97,7 @@ impl Host {
         let index = handles.engine(&data.join("index"));
         let store = ChunkStore::open_with(env, data, index, options).await?;
         let set = ChunkDisks::new(data, store);
-        set.attach(plan, OWNER).await?;
+        set.attach(plan, owner.unwrap_or(OWNER)).await?;
         Ok(set)
     }
 
