@@ -35,6 +35,8 @@ pub struct NodeMeta {
     /// Failure domains as named by the operator; empty if unset.
     pub zone: String,
     pub rack: String,
+    /// The removed node that this one has replaced, and whose chunk disks it may adopt.
+    pub predecessor: Option<NodeId>,
 }
 
 /// Everything that a restarted node knows about itself.
@@ -56,6 +58,8 @@ struct MetaText {
     node: u64,
     zone: String,
     rack: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    predecessor: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -122,6 +126,7 @@ impl NodeMeta {
             node: NodeId(meta.node),
             zone: meta.zone,
             rack: meta.rack,
+            predecessor: meta.predecessor.map(NodeId),
         }))
     }
 }
@@ -172,6 +177,7 @@ impl NodeFiles {
             node: self.meta.node.0,
             zone: self.meta.zone.clone(),
             rack: self.meta.rack.clone(),
+            predecessor: self.meta.predecessor.map(|node| node.0),
         });
         write_private(&dir.join(META), &text)
     }
@@ -282,6 +288,7 @@ mod tests {
                 node: NodeId(node),
                 zone: "z1".into(),
                 rack: String::new(),
+                predecessor: None,
             },
             credentials,
             keks: Vec::new(),

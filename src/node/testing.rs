@@ -23,7 +23,7 @@ use dfs_env::kv::KvEngine;
 use dfs_identity::{JoinToken, KeyEncryptionKey};
 use dfs_net::{Endpoint, ServerParts, ServerTls};
 use dfs_proto::call::{self, PeerCall};
-use dfs_proto::{JoinKind, NodeAddress};
+use dfs_proto::{JoinKind, NodeAddress, Succession};
 use dfs_raft::{GroupOptions, GroupStatus};
 use dfs_root::CaRecord;
 use dfs_shard::read::{header, is_removed, parent_link};
@@ -60,6 +60,8 @@ pub struct NodeCredentials {
     pub keks: Arc<Mutex<Vec<KeyEncryptionKey>>>,
     /// Peer addresses from the join response.
     pub nodes: Vec<NodeAddress>,
+    /// The node that this one has replaced.
+    pub predecessor: Option<NodeId>,
 }
 
 /// The epoch of the single-node ring, which the first join closes.
@@ -167,6 +169,7 @@ pub async fn join(
     endpoint: &Endpoint,
     addresses: &[String],
     token: &str,
+    predecessor: Option<NodeId>,
 ) -> Result<NodeCredentials> {
     let token = JoinToken::parse(token)?;
     let kind = JoinKind::Node {
@@ -176,6 +179,11 @@ pub async fn join(
         weight: 1,
         version: env!("CARGO_PKG_VERSION").into(),
         pin: None,
+        succession: predecessor.map(|predecessor| Succession {
+            predecessor,
+            inherits_weight: true,
+            disk_cluster: None,
+        }),
     };
     let (credentials, joined) =
         enroll_on_endpoint(env, endpoint, addresses, &token, (kind, None)).await?;
@@ -183,6 +191,7 @@ pub async fn join(
         credentials: Arc::new(Mutex::new(credentials)),
         keks: Arc::default(),
         nodes: joined.nodes,
+        predecessor,
     })
 }
 
@@ -196,7 +205,9 @@ impl Opened {
             cluster: self.start.cluster,
             node: node_of(&self.start.identity)?,
         };
-        let plan = DiskPlan::new(&self.start.env, access, &self.start.dir, named, Some(owner));
+        let StartParams { env, dir, .. } = &self.start;
+        let predecessor = self.start.identity.predecessor;
+        let plan = DiskPlan::adopting(env, access, dir, named, Some(owner), predecessor);
         self.core.chunks.attach(plan.await?, owner).await
     }
 

@@ -129,11 +129,13 @@ pub use cluster::heartbeat::{
     HandshakeResponse, HeartbeatResponse, Incarnation, LocationCursor, LocationDelta,
     NodeHeartbeat, NodeReport, PINGED_NODES_MAX, ReplicaDelta, ReplicaReport,
 };
-pub use cluster::join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
+pub use cluster::join::{
+    JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX, Succession,
+};
 pub use cluster::join_secret;
 pub use cluster::view::{
     AccountTable, AuditedPaths, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName,
-    NodeState, RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
+    NodeState, Predecessor, RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
 };
 pub use dfs_access::KeyActions;
 pub use peer::bulk::{

@@ -56,6 +56,7 @@
 //! 9. An access key never creates a wider key. A key is removed with the key that created it, and
 //!    with its user.
 //! 10. A step of a CA rotation starts only after every node has stored the previous one.
+//! 11. A node is admitted as the successor only of a removed node, which has one successor at a time.
 
 mod apply;
 mod batch;

@@ -2,15 +2,15 @@
 
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
-use crate::read::node;
+use crate::read::{node, nodes};
 use crate::records::{NODES, encoded, key};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::NodeId;
-use dfs_proto::{NodeInfo, NodeState};
+use dfs_proto::{NodeInfo, NodeState, Predecessor};
 
 impl RootBatch<'_> {
     /// Registers a node's incarnation (rules 3 and 4). The first one makes it a member.
-    pub(crate) fn node_started(&mut self, info: NodeInfo) -> CommandResult {
+    pub(crate) fn node_started(&mut self, mut info: NodeInfo) -> CommandResult {
         let Some(known) = node(self.view, info.node)? else {
             return reject(
                 Code::Denied,
@@ -40,10 +40,19 @@ impl RootBatch<'_> {
             return reject(Code::Denied, why, hint);
         }
         let (state, weight) = match known.state {
+            // A successor has got its weight with its admission.
+            NodeState::Joining if known.predecessor().is_some() => {
+                (NodeState::Member, known.weight)
+            }
             NodeState::Joining => (NodeState::Member, info.weight),
             // Only the operator changes the weight once the node has joined.
             state => (state, known.weight),
         };
+        // Only the admission sets the predecessor.
+        info.extensions.take::<Predecessor>();
+        if let Some(predecessor) = known.predecessor() {
+            info.extensions.set(&Predecessor(predecessor));
+        }
         let updated = NodeInfo {
             state,
             weight,
@@ -53,6 +62,27 @@ impl RootBatch<'_> {
             self.put_and_bump_view(key(NODES, updated.node.0), encoded(&updated));
         }
         Ok(Ok(RootOutput::Incarnation(updated.incarnation)))
+    }
+
+    /// Checks that a new node may replace this one (rule 11).
+    pub(crate) fn check_predecessor(&self, id: NodeId) -> Result<Result<(), Error>> {
+        let old = match self.find_node(id)? {
+            Ok(info) => info,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        if old.state != NodeState::Removed {
+            let why = format!("node {id} is still in the cluster");
+            return Ok(Err(Error::new(Code::Conflict, why).hint("try again")));
+        }
+        let is_successor =
+            |info: &NodeInfo| info.state != NodeState::Removed && info.predecessor() == Some(id);
+        let Some(NodeInfo { node, .. }) = nodes(self.view)?.into_iter().find(is_successor) else {
+            return Ok(Ok(()));
+        };
+        let why = format!("node {id} was already replaced by node {node}");
+        Ok(Err(Error::new(Code::Conflict, why).hint(format!(
+            "join without --replace; or, if node {node} is lost too, pass --replace {node}"
+        ))))
     }
 
     fn find_node(&self, id: NodeId) -> Result<Result<NodeInfo, Error>> {

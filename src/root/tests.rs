@@ -7,6 +7,7 @@ mod redundancies;
 mod rotation;
 mod settings;
 mod shard_count;
+mod successors;
 mod user_shards;
 
 use super::*;

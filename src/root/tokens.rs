@@ -177,6 +177,11 @@ impl RootBatch<'_> {
             let hint = "removed nodes count too, because node ids are never reused";
             return reject(Code::Failed, "the cluster is full", hint);
         }
+        if let Some(predecessor) = info.predecessor()
+            && let Err(rejection) = self.check_predecessor(predecessor)?
+        {
+            return Ok(Err(rejection));
+        }
         let node = self.cluster.next_node;
         self.cluster.next_node = node.next();
         let info = NodeInfo {

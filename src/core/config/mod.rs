@@ -31,12 +31,12 @@ pub use log::{LogFormat, log_format};
 pub use memory::{Memory, memory};
 pub use settings::{FirstStart, ServerSettings};
 pub use values::{
-    Congestion, address, addresses, advertise, capacity, failure_domain, listen, node_name,
+    Congestion, address, addresses, advertise, capacity, failure_domain, listen, node_id, node_name,
 };
 
 use crate::error::{Error, Result};
 use crate::limits as l;
-use crate::types::{DfsPath, Policy};
+use crate::types::{DfsPath, NodeId, Policy};
 use dirs::{data_dir, non_empty_var};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -134,6 +134,8 @@ pub struct ServerConfig {
     pub join: Vec<String>,
     /// `founder`: whether this node creates the cluster if none of those nodes has one.
     pub founder: bool,
+    /// `replace`: the dead node whose place and disks this node takes when it joins.
+    pub replace: Option<NodeId>,
     /// `join_secret_file`: the file with the join secret.
     pub join_secret_file: Option<PathBuf>,
     /// The join token. No settings file has it.
@@ -173,6 +175,7 @@ const KEYS: &[Key] = keys! { |text|
     server "advertise": advertise = advertise(text)?;
     server "join": join = addresses(text)?;
     server "founder": founder = yes_or_no(text)?;
+    server "replace": replace = node_id(text)?;
     server "join_secret_file": join_secret_file = PathBuf::from(text);
     server "name": name = node_name(text)?;
     server "zone": zone = failure_domain(text)?;
@@ -350,6 +353,7 @@ impl ServerConfig {
             scan_pause: self.scan_pause.map_or(l::SCAN_PAUSE_DEFAULT, u64::from),
             join: self.join,
             founder: self.founder,
+            replace: self.replace,
             token: self.token,
             first_start: FirstStart::default(),
             accept_lost_tail: self.accept_lost_tail,

@@ -2,7 +2,7 @@
 
 use crate::config::memory::Memory;
 use crate::config::values::Congestion;
-use crate::types::{DfsPath, Policy, SecretKey};
+use crate::types::{DfsPath, NodeId, Policy, SecretKey};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -72,6 +72,8 @@ pub struct ServerSettings {
     pub join: Vec<String>,
     /// Create a cluster despite `join`, once all those nodes have proved that they have none.
     pub founder: bool,
+    /// The dead node whose place and disks this node takes when it joins.
+    pub replace: Option<NodeId>,
     /// The join token. Joining requires it or a join secret.
     pub token: Option<String>,
     /// The caller fills it in if the data directory holds no node.

@@ -4,6 +4,7 @@
 use crate::config::units::{exact_size, parse_duration, parse_size};
 use crate::error::{Error, Result};
 use crate::limits::{FAILURE_DOMAIN_BYTES_MAX, FAILURES_DEFAULT, FAILURES_MAX};
+use crate::types::NodeId;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
@@ -160,6 +161,14 @@ pub fn positive_duration(text: &str) -> Result<Duration> {
             .hint("choose a longer one, such as 30s"));
     }
     Ok(duration)
+}
+
+/// Parses the id of a node.
+pub fn node_id(text: &str) -> Result<NodeId> {
+    text.parse().map(NodeId).map_err(|_| {
+        Error::usage(format!("bad node id `{text}` (not a whole number)"))
+            .hint("`dfs node ls` shows the ids")
+    })
 }
 
 /// Parses a non-negative integer.

@@ -4,6 +4,7 @@
 use crate::auth::audit::event::{Action, Actor, Event};
 use crate::auth::audit::request::token_id;
 use crate::auth::component::Auth;
+use crate::auth::succession::{NodeRemoval, inherit};
 use crate::cluster::feature_level::level_of;
 use crate::peers::reply_frame;
 use dfs_core::codec;
@@ -23,17 +24,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// Serves one stream of an unauthenticated peer.
-pub(crate) async fn serve(auth: Arc<Auth>, remote: SocketAddr, stream: &mut Stream) -> Result<()> {
+pub(crate) async fn serve(
+    auth: Arc<Auth>,
+    removal: &dyn NodeRemoval,
+    remote: SocketAddr,
+    stream: &mut Stream,
+) -> Result<()> {
     let Some(frame) = stream.recv_frame().await? else {
         return Ok(());
     };
     let response = match codec::decode(&frame) {
         Ok(JoinFrame::Secret(request)) => {
-            return auth.serve_secret_request(request, remote, stream).await;
+            return auth
+                .serve_secret_request(request, removal, remote, stream)
+                .await;
         }
         Ok(JoinFrame::Token(request)) => {
             let token = request.token;
-            let response = auth.handle_join(request).await;
+            let response = auth.handle_join(request, removal).await;
             auth.audit_join(remote, token, &response);
             response
         }
@@ -74,9 +82,9 @@ impl Auth {
         self.audit().record(&Event::new(actor, action, error));
     }
 
-    async fn handle_join(&self, request: JoinRequest) -> JoinResponse {
+    async fn handle_join(&self, request: JoinRequest, removal: &dyn NodeRemoval) -> JoinResponse {
         if self.replicas.leading_root().is_some() {
-            return self.handle_join_as_leader(request).await;
+            return self.handle_join_as_leader(request, removal).await;
         }
         self.cluster
             .call_root_leader(call::Join { request }, REQUEST_TIMEOUT)
@@ -87,13 +95,20 @@ impl Auth {
     }
 
     /// Handles a join request on the root leader.
-    pub(crate) async fn handle_join_as_leader(&self, request: JoinRequest) -> JoinResponse {
+    pub(crate) async fn handle_join_as_leader(
+        &self,
+        request: JoinRequest,
+        removal: &dyn NodeRemoval,
+    ) -> JoinResponse {
         let secret = join_secret_hash(request.token, &request.secret);
         let enrollment = Enrollment {
             request: request.request,
             kind: request.kind,
         };
-        match self.admit_joiner(request.token, secret, enrollment).await {
+        match self
+            .admit_joiner(request.token, secret, enrollment, removal)
+            .await
+        {
             Ok(joined) => JoinResponse::Joined(joined),
             Err(error) => JoinResponse::Failed(error),
         }
@@ -105,6 +120,7 @@ impl Auth {
         id: u64,
         secret: [u8; 32],
         request: Enrollment,
+        removal: &dyn NodeRemoval,
     ) -> Result<Joined> {
         let root = self.replicas.ensure_root_leader()?;
         // Check first that this node can sign: the next steps use up the token and register the
@@ -115,6 +131,7 @@ impl Auth {
             version,
             address,
             pin,
+            succession,
             ..
         } = &request.kind
         {
@@ -127,33 +144,16 @@ impl Auth {
                 let joiner = self.dial_back(address, *pin).await?;
                 self.ensure_reachable_from(&root, joiner).await?;
             }
+            // This comes last, because it cannot be undone.
+            if let (true, Some(succession)) = (is_valid, succession) {
+                self.remove_predecessor(id, *succession, removal).await?;
+            }
         }
-        let node = match request.kind {
-            JoinKind::User => None,
-            JoinKind::Node {
-                address,
-                zone,
-                rack,
-                weight,
-                version,
-                pin: _,
-            } => Some(NodeInfo {
-                node: NodeId(0),
-                address,
-                zone,
-                rack,
-                incarnation: Incarnation::default(),
-                version,
-                weight,
-                state: NodeState::Joining,
-                extensions: Extensions::default(),
-            }),
-        };
         let spend = RootCommand::SpendToken {
             token: id,
             secret,
             key,
-            node,
+            node: joining_node(request.kind, &root.cluster_view()?.nodes),
         };
         let (node, subject, days) = match root.propose(spend).await? {
             RootOutput::Joined(node) => (Some(node), Subject::Node(node), NODE_DAYS),
@@ -168,6 +168,9 @@ impl Auth {
         let view = root.cluster_view()?;
         let ca = self.issuer_of(&certificate)?.to_vec();
         let cluster = view.cluster;
+        let info = view.nodes.iter().find(|info| Some(info.node) == node);
+        let domains = info.map(|info| (info.zone.clone(), info.rack.clone()));
+        let (zone, rack) = domains.unwrap_or_default();
         self.cluster.install_view(view).await?;
         self.local.heartbeat_now.notify_one();
         Ok(Joined {
@@ -176,8 +179,41 @@ impl Auth {
             certificate,
             ca,
             nodes: self.cluster.advertised_nodes(),
+            zone,
+            rack,
         })
     }
+}
+
+/// Returns the record of a joining node, without an id yet; `None` for a user.
+fn joining_node(kind: JoinKind, nodes: &[NodeInfo]) -> Option<NodeInfo> {
+    let JoinKind::Node {
+        address,
+        zone,
+        rack,
+        weight,
+        version,
+        pin: _,
+        succession,
+    } = kind
+    else {
+        return None;
+    };
+    let mut info = NodeInfo {
+        node: NodeId(0),
+        address,
+        zone,
+        rack,
+        incarnation: Incarnation::default(),
+        version,
+        weight,
+        state: NodeState::Joining,
+        extensions: Extensions::default(),
+    };
+    if let Some(succession) = succession {
+        inherit(&mut info, succession, nodes);
+    }
+    Some(info)
 }
 
 /// Rejects a node that is older than all members. Groups may already use features that all members

@@ -6,6 +6,7 @@
 //! - `secret_join`: registers join secrets, and answers the nodes that prove one.
 //! - `dial_back`: checks a joiner's address; `unfinished_joins`: removes joiners that never start.
 //! - `join_address`: checks the addresses that a joiner gets.
+//! - `succession`: removes the node that a joiner replaces.
 //! - `renew`: renews the certificates of users.
 //! - `rotation`, `step_progress`: replace the CA and the keys that depend on it.
 //! - `access_keys`, `key_index`: verify and create access keys.
@@ -29,4 +30,5 @@ mod renew;
 pub(crate) mod rotation;
 mod secret_join;
 mod step_progress;
+pub(crate) mod succession;
 pub(crate) mod unfinished_joins;

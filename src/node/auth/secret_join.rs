@@ -2,6 +2,7 @@
 //! leader checks and makes proofs, so a revocation takes effect everywhere at once.
 
 use crate::auth::component::Auth;
+use crate::auth::succession::NodeRemoval;
 use crate::peers::reply_frame;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
@@ -37,11 +38,12 @@ impl Auth {
     pub(super) async fn serve_secret_request(
         &self,
         request: Request,
+        removal: &dyn NodeRemoval,
         remote: SocketAddr,
         stream: &mut Stream,
     ) -> Result<()> {
         let id = request.id;
-        let forwarded = self.forward_secret_request(request, stream.channel_binding()?);
+        let forwarded = self.forward_secret_request(request, stream.channel_binding()?, removal);
         let response = forwarded
             .await
             .unwrap_or_else(|error| Response::Failed(self.cluster.peers().error_for_caller(error)));
@@ -60,9 +62,10 @@ impl Auth {
         &self,
         request: Request,
         binding: [u8; 32],
+        removal: &dyn NodeRemoval,
     ) -> Result<Response> {
         if self.replicas.leading_root().is_some() {
-            return self.answer_secret_request(request, binding).await;
+            return self.answer_secret_request(request, binding, removal).await;
         }
         self.cluster.ensure_quorum(GroupId::ROOT)?;
         let request = Box::new(request);
@@ -78,6 +81,7 @@ impl Auth {
         &self,
         request: Request,
         binding: [u8; 32],
+        removal: &dyn NodeRemoval,
     ) -> Result<Response> {
         let root = self.replicas.ensure_root_leader()?;
         root.raft.read_barrier().await?;
@@ -94,7 +98,10 @@ impl Auth {
         };
         let answer = match request.enrollment {
             None => Answer::Member,
-            Some(joiner) => match self.admit_joiner(request.id, secret.key(), joiner).await {
+            Some(joiner) => match self
+                .admit_joiner(request.id, secret.key(), joiner, removal)
+                .await
+            {
                 Ok(joined) => Answer::Joined(joined),
                 Err(error) => return Ok(Response::Failed(error)),
             },

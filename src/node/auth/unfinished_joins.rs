@@ -4,7 +4,7 @@
 use crate::auth::component::Auth;
 use dfs_core::types::NodeId;
 use dfs_env::worker::{Errors, Worker};
-use dfs_proto::NodeState;
+use dfs_proto::{NodeInfo, NodeState};
 use dfs_root::RootCommand;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +15,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Time that a node has to start: the default lifetime of a token, within which a join that was
 /// interrupted can be repeated.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// That time for a successor. It first indexes the disks that it adopts, which reads all their packs.
+const SUCCESSOR_JOIN_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Removes the nodes that have been joining for too long.
 #[derive(Default)]
@@ -39,7 +41,11 @@ impl Worker for UnfinishedJoinWorker {
         let since = |node| (node, self.joining.get(&node).copied().unwrap_or(now));
         self.joining = joining.map(|info| since(info.node)).collect();
         let mut all = self.joining.iter();
-        let overdue = all.find(|(_, since)| now.saturating_sub(**since) >= JOIN_TIMEOUT);
+        let timeout = |node| match view.node(node).and_then(NodeInfo::predecessor) {
+            Some(_) => SUCCESSOR_JOIN_TIMEOUT,
+            None => JOIN_TIMEOUT,
+        };
+        let overdue = all.find(|(node, since)| now.saturating_sub(**since) >= timeout(**node));
         let (Some((&node, _)), Some(root)) = (overdue, auth.replicas.leading_root()) else {
             return;
         };

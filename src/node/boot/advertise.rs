@@ -8,10 +8,10 @@ use crate::cluster::view;
 use crate::node::Node;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::Result;
-use dfs_core::types::{CaPin, NodeId};
+use dfs_core::types::{CaPin, ClusterId, NodeId};
 use dfs_env::Env;
 use dfs_net::Endpoint;
-use dfs_proto::{JoinKind, NodeAddress, NodeInfo};
+use dfs_proto::{JoinKind, NodeAddress, NodeInfo, Succession};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,7 +105,7 @@ pub(super) async fn describe_joiner(
     env: &Env,
     settings: &ServerSettings,
     listen: SocketAddr,
-    weight: u32,
+    disks: JoinerDisks,
     pin: CaPin,
 ) -> JoinKind {
     let address = address_before_joining(env, settings, listen).await;
@@ -114,9 +114,23 @@ pub(super) async fn describe_joiner(
         address: address.unwrap_or_default(),
         zone: settings.zone.clone(),
         rack: settings.rack.clone(),
-        weight,
+        weight: disks.weight,
         version: env!("CARGO_PKG_VERSION").into(),
+        succession: settings.replace.map(|predecessor| Succession {
+            predecessor,
+            inherits_weight: settings.capacity.is_none(),
+            disk_cluster: disks.cluster,
+        }),
     }
+}
+
+/// What a joining node has found out about its disks.
+#[derive(Clone, Copy)]
+pub(super) struct JoinerDisks {
+    /// Units of capacity.
+    pub weight: u32,
+    /// The cluster that the disks to adopt are from, if there are any.
+    pub cluster: Option<ClusterId>,
 }
 
 /// Returns the address that a joining node will advertise. `None` if that depends on the addresses

@@ -22,7 +22,8 @@ const INDEX_MAP_BYTES: usize = 1 << 38;
 /// Longest chain of dangling symbolic links that is followed.
 const LINKS_MAX: u32 = 8;
 
-/// Checks and locks the chunk directories. `node` is `None` on a first start.
+/// Checks and locks the chunk directories. `node` is `None` on a first start. With `--replace`, such a
+/// start locks nothing, because the disks may turn out to be another cluster's.
 ///
 /// # Errors
 /// As [`DiskPlan::new`]; `usage` if two paths lead to one directory.
@@ -38,8 +39,10 @@ pub(super) async fn check(
     let access = Arc::new(RealDisks {
         env: env.clone(),
         lmdb_parser: settings.lmdb_parser,
+        locks: node.is_some() || settings.replace.is_none(),
     });
-    DiskPlan::new(env, access, &data, &named, node.map(owner)).await
+    let predecessor = node.map_or(settings.replace, |node| node.predecessor);
+    DiskPlan::adopting(env, access, &data, &named, node.map(owner), predecessor).await
 }
 
 /// Checks that different paths are different directories, which they need not be if a disk is
@@ -124,6 +127,8 @@ struct RealDisks {
     env: Env,
     /// See [`ServerSettings::lmdb_parser`].
     lmdb_parser: bool,
+    /// False for a plan that is only a check. Locking writes to a directory.
+    locks: bool,
 }
 
 impl DiskAccess for RealDisks {
@@ -133,6 +138,9 @@ impl DiskAccess for RealDisks {
 
     fn lock<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<DiskLock>> {
         Box::pin(async move {
+            if !self.locks {
+                return Ok(Box::new(()) as DiskLock);
+            }
             // Use a thread of its own, which a hung disk may keep.
             let env = Env {
                 spawn: Arc::new(RealSpawn::new(Handle::current(), 1)),

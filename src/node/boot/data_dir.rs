@@ -3,12 +3,15 @@
 
 use crate::auth::access_keys::ensure_importable;
 use crate::auth::ca::serial;
+use crate::boot::advertise::JoinerDisks;
 use crate::boot::assemble::{Core, CoreOptions, FirstNodeParams, KvEngines};
 use crate::boot::first_start::{
     is_first_start_marked, mark_first_start, remove_incomplete_first_start, save_first_buckets,
     unmark_first_start,
 };
-use crate::boot::settings_check::{ensure_joined_cluster_is_own, update_failure_domains};
+use crate::boot::settings_check::{
+    ensure_joined_cluster_is_own, ensure_same_predecessor, update_failure_domains,
+};
 use crate::boot::{chunk_disks, join, lost_db, preflight};
 use crate::caller::ADMIN;
 use dfs_core::config::ServerSettings;
@@ -24,6 +27,7 @@ use dfs_net::ListenSocket;
 use dfs_proto::{AccessKey, KeyActions, KeyScope, NodeAddress};
 use dfs_ring::weight_of;
 use dfs_root::{CaRecord, FirstCredentials, TokenRecord};
+use dfs_store::chunks::DiskPlan;
 use dfs_store::reserve::Reserve;
 use std::sync::Arc;
 
@@ -107,7 +111,9 @@ async fn open_once(
     let lock = DirLock::acquire(dir)?;
     remove_incomplete_first_start(env, dir).await?;
     let known = NodeFiles::load(dir)?;
-    let disks = chunk_disks::check(env, settings, known.as_ref().map(|files| &files.meta)).await?;
+    let meta = known.as_ref().map(|files| &files.meta);
+    meta.map_or(Ok(()), |meta| ensure_same_predecessor(meta, settings))?;
+    let mut disks = chunk_disks::check(env, settings, meta).await?;
     let weight = weight(env, settings, disks.capacity()).await?;
     let new = known.is_none();
     if new {
@@ -126,17 +132,7 @@ async fn open_once(
         }
         None => (None, None),
     };
-    let engines = KvEngines {
-        meta: Arc::new(LmdbEngine::open_with(
-            &dir.join(lost_db::META_DIR),
-            META_MAP_BYTES,
-            settings.lmdb_parser,
-        )?),
-        index: Arc::new(chunk_disks::open_index(
-            &dir.join("index"),
-            settings.lmdb_parser,
-        )?),
-    };
+    let engines = open_engines(settings)?;
     let founder = files.as_ref().zip(created.as_ref());
     let first = founder.map(|(files, created)| FirstNodeParams {
         cluster: files.meta.cluster,
@@ -156,7 +152,7 @@ async fn open_once(
     // Join last: everything before can fail without the cluster knowing of this node.
     let (files, nodes) = match files {
         Some(files) => (files, Vec::new()),
-        None => join::join(env, settings, socket, weight).await?,
+        None => join_with_disks(env, settings, socket, weight, &disks).await?,
     };
     if new {
         if let Some(created) = &created {
@@ -165,6 +161,10 @@ async fn open_once(
         files.create(dir)?;
     }
     unmark_first_start(env, dir).await?;
+    if new && settings.replace.is_some() {
+        // The predecessor is removed and the cluster is known, so the disks can be taken.
+        disks = chunk_disks::check(env, settings, Some(&files.meta)).await?;
+    }
     // After `DIR/node`, because a first start that is repeated may give the node another id.
     let owner = chunk_disks::owner(&files.meta);
     core.chunks.attach(disks, owner).await?;
@@ -174,6 +174,40 @@ async fn open_once(
         weight,
         nodes,
         lock,
+    })
+}
+
+fn open_engines(settings: &ServerSettings) -> Result<KvEngines> {
+    let dir = &settings.data;
+    Ok(KvEngines {
+        meta: Arc::new(LmdbEngine::open_with(
+            &dir.join(lost_db::META_DIR),
+            META_MAP_BYTES,
+            settings.lmdb_parser,
+        )?),
+        index: Arc::new(chunk_disks::open_index(
+            &dir.join("index"),
+            settings.lmdb_parser,
+        )?),
+    })
+}
+
+/// Joins the cluster, which checks that the disks to adopt are its own.
+async fn join_with_disks(
+    env: &Env,
+    settings: &ServerSettings,
+    socket: &ListenSocket,
+    weight: u32,
+    disks: &DiskPlan,
+) -> Result<(NodeFiles, Vec<NodeAddress>)> {
+    let adopted = disks.first_adopted();
+    let cluster = adopted.map(|(_, cluster)| *cluster);
+    let joined = join::join(env, settings, socket, JoinerDisks { weight, cluster }).await;
+    joined.map_err(|error| match adopted {
+        Some((dir, _)) if error.code == Code::Usage && error.path.is_none() => {
+            error.at(dir.display())
+        }
+        _ => error,
     })
 }
 
@@ -247,6 +281,7 @@ fn new_cluster(env: &Env, settings: &ServerSettings) -> Result<(NodeFiles, NewCl
             node,
             zone: settings.zone.clone(),
             rack: settings.rack.clone(),
+            predecessor: None,
         },
         credentials: issue(&Subject::Node(node), node_validity, addresses)?,
         keks: vec![kek],

@@ -15,6 +15,7 @@
 
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
+use dfs_core::types::NodeId;
 use dfs_env::{Env, OpenMode, Rng};
 use dfs_identity::KeyRequest;
 use dfs_store::replace::replace;
@@ -111,8 +112,14 @@ pub(super) fn has_join_started(dir: &Path) -> Result<bool> {
 }
 
 /// Returns the key for which the token with this hash is redeemed. It is durable on return, and
-/// stays the same until the first start completes. A different token yields a different key.
-pub(super) async fn join_key(env: &Env, dir: &Path, token: &[u8; 32]) -> Result<KeyRequest> {
+/// stays the same until the first start completes. A different token yields a different key, and so
+/// does another node to replace, so that a retry cannot mean something else than the first attempt.
+pub(super) async fn join_key(
+    env: &Env,
+    dir: &Path,
+    token: &[u8; 32],
+    replaced: Option<NodeId>,
+) -> Result<KeyRequest> {
     let path = dir.join(FIRST_START);
     let failed = |e: std::io::Error| Error::io("read", &path, &e);
     let mark = env.disk.open(&path, OpenMode::Read).await.map_err(failed)?;
@@ -129,6 +136,9 @@ pub(super) async fn join_key(env: &Env, dir: &Path, token: &[u8; 32]) -> Result<
     };
     let mut hasher = blake3::Hasher::new_keyed(&secret);
     hasher.update(token);
+    if let Some(node) = replaced {
+        hasher.update(&node.0.to_le_bytes());
+    }
     KeyRequest::new(&KeyBytes(hasher))
 }
 
@@ -186,7 +196,9 @@ mod tests {
         remove_incomplete_first_start(env, dir).await.unwrap();
         assert!(NodeFiles::load(dir).unwrap().is_none());
         mark_first_start(env, dir).await.unwrap();
-        let key = join_key(env, dir, &token.secret_hash()).await.unwrap();
+        let key = join_key(env, dir, &token.secret_hash(), None)
+            .await
+            .unwrap();
         request_key_hash(key.request_der()).unwrap()
     }
 

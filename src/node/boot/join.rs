@@ -3,7 +3,7 @@
 
 use crate::auth::dial_back;
 use crate::auth::enroll::enroll;
-use crate::boot::advertise::describe_joiner;
+use crate::boot::advertise::{JoinerDisks, describe_joiner};
 use crate::boot::discovery;
 use crate::boot::first_start::{ensure_no_join_started, join_key};
 use crate::cluster::view;
@@ -26,6 +26,10 @@ pub(super) fn check_settings(settings: &ServerSettings) -> Result<()> {
         let error = Error::usage("--founder requires --join and a join secret, and takes no token");
         return Err(error.hint("list all nodes with --join, and set DFS_JOIN_SECRET"));
     }
+    if settings.replace.is_some() && settings.join.is_empty() {
+        let error = Error::usage("--replace was given without a node to join");
+        return Err(error.hint("add --join HOST:PORT"));
+    }
     if settings.join.is_empty() || has_secret || has_token {
         Ok(())
     } else {
@@ -44,7 +48,7 @@ pub(super) async fn creates_cluster(
         return Ok(true);
     }
     match join_secret(settings)? {
-        Some(secret) if settings.founder => {
+        Some(secret) if settings.founder && settings.replace.is_none() => {
             discovery::may_create(env, settings, socket, secret).await
         }
         _ => Ok(false),
@@ -56,18 +60,18 @@ pub(super) async fn join(
     env: &Env,
     settings: &ServerSettings,
     socket: &ListenSocket,
-    weight: u32,
+    disks: JoinerDisks,
 ) -> Result<(NodeFiles, Vec<NodeAddress>)> {
     let (credentials, joined) = if let Some(token) = join_token(settings)? {
-        let key = join_key(env, &settings.data, &token.secret_hash()).await?;
+        let key = join_key(env, &settings.data, &token.secret_hash(), settings.replace).await?;
         let (answering, pin) = dial_back::answer(env, socket)?;
-        let kind = describe_joiner(env, settings, socket.local_addr(), weight, pin).await;
+        let kind = describe_joiner(env, settings, socket.local_addr(), disks, pin).await;
         let enrolled = enroll(env, &settings.join, &token, key, kind, None).await;
         answering.close(Duration::ZERO).await;
         enrolled?
     } else {
         let secret = join_secret(settings)?.ok_or_else(no_token)?;
-        discovery::enroll(env, settings, socket, secret, weight).await?
+        discovery::enroll(env, settings, socket, secret, disks).await?
     };
     let node = joined
         .node
@@ -82,13 +86,23 @@ pub(super) async fn join(
         meta: NodeMeta {
             cluster: joined.cluster,
             node,
-            zone: settings.zone.clone(),
-            rack: settings.rack.clone(),
+            zone: configured_or(&settings.zone, joined.zone),
+            rack: configured_or(&settings.rack, joined.rack),
+            predecessor: settings.replace,
         },
         credentials,
         keks: Vec::new(),
     };
     Ok((files, joined.nodes))
+}
+
+/// Returns the configured name of a failure domain, or else the one that the cluster has registered.
+fn configured_or(configured: &str, registered: String) -> String {
+    if configured.is_empty() {
+        registered
+    } else {
+        configured.to_owned()
+    }
 }
 
 pub(super) fn join_secret(settings: &ServerSettings) -> Result<Option<JoinSecret>> {

@@ -225,7 +225,8 @@ async fn start(
     node.register_unless_cut_off().await?;
     let disks = node.storage.chunk_store();
     // The size of a failed disk is unknown, and the disk may come back.
-    if settings.capacity.is_some() || (disks.has_chunk_dirs() && disks.failed_count() == 0) {
+    let may_differ = settings.capacity.is_some() || (has_just_joined && settings.replace.is_some());
+    if may_differ || (disks.has_chunk_dirs() && disks.failed_count() == 0) {
         node.warn_on_weight_mismatch();
     }
     node.warn_on_shared_address();

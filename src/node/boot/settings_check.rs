@@ -6,7 +6,7 @@ use dfs_core::config::ServerSettings;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{CaGeneration, CaPin, DfsPath, GroupId, Policy, Settings};
 use dfs_env::Env;
-use dfs_identity::{JoinToken, NodeFiles};
+use dfs_identity::{JoinToken, NodeFiles, NodeMeta};
 use dfs_net::{ALPN_NODE, ClientTls, Endpoint, resolve};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -49,6 +49,21 @@ pub(super) async fn ensure_joined_cluster_is_own(
         "pass an empty directory with --data, or omit --join and --token to start the existing \
          node",
     ))
+}
+
+/// Ensures that `--replace`, which only a first start uses, says what that start has said.
+///
+/// # Errors
+/// `usage` if it does not.
+pub(super) fn ensure_same_predecessor(own: &NodeMeta, settings: &ServerSettings) -> Result<()> {
+    let Some(old) = settings.replace.filter(|it| Some(*it) != own.predecessor) else {
+        return Ok(());
+    };
+    let node = own.node;
+    let why = format!("the data directory belongs to node {node}, so it cannot replace node {old}");
+    Err(Error::usage(why).at(settings.data.display()).hint(format!(
+        "pass an empty directory with --data, or omit --replace to start node {node}"
+    )))
 }
 
 /// Takes over a configured zone and rack that differ from the stored ones, and stores them for

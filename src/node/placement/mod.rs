@@ -12,6 +12,7 @@
 //! - `eviction`: chooses the failed nodes that leave the ring.
 //! - `redundancies`: removes unused redundancies from the cluster's list.
 //! - `decommission`: drains and removes nodes; `drain_progress`: tells how far a drain is.
+//! - `replacement`: removes the node that a joining node replaces.
 //! - `impact`: what a change of the nodes would move and put at risk.
 
 pub(crate) mod autosplit;
@@ -30,4 +31,5 @@ mod member_plan;
 pub(crate) mod membership;
 pub(crate) mod redundancies;
 mod relocate;
+mod replacement;
 mod replica_requests;

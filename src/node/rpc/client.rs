@@ -39,7 +39,13 @@ impl Service for NodeService {
                 peer::serve(node, from, &mut incoming.stream).await
             }),
             (ALPN_JOIN, _) => traced(request_span(sender), remote, async move {
-                join::serve(node.auth.clone(), remote, &mut incoming.stream).await
+                join::serve(
+                    node.auth.clone(),
+                    &*node.placement,
+                    remote,
+                    &mut incoming.stream,
+                )
+                .await
             }),
             _ => traced(
                 request_span(sender),

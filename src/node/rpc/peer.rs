@@ -225,10 +225,15 @@ impl Node {
                 .map(PeerResponse::Ca),
             PeerRequest::CaKek => Ok(PeerResponse::CaKek(self.auth.ca_kek_for_peer(from)?)),
             PeerRequest::Join(request) => Ok(PeerResponse::Join(
-                self.auth.handle_join_as_leader(request).await,
+                self.auth
+                    .handle_join_as_leader(request, &*self.placement)
+                    .await,
             )),
             PeerRequest::JoinWithSecret(request, binding) => {
-                let response = self.auth.answer_secret_request(*request, binding).await?;
+                let response = self
+                    .auth
+                    .answer_secret_request(*request, binding, &*self.placement)
+                    .await?;
                 Ok(PeerResponse::JoinWithSecret(Box::new(response)))
             }
             PeerRequest::Renew { request } => Ok(PeerResponse::Renewed(

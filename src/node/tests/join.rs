@@ -98,9 +98,13 @@ async fn join(
             weight: 1,
             version: version.to_owned(),
             pin: None,
+            succession: None,
         },
     };
-    process.node.auth.handle_join_as_leader(request).await
+    let node = &process.node;
+    node.auth
+        .handle_join_as_leader(request, &*node.placement)
+        .await
 }
 
 async fn create_token(process: &TestProcess) -> JoinToken {

@@ -43,8 +43,20 @@ pub enum JoinKind {
         /// The pin of the temporary certificate with which the joiner answers at `address`. `None`:
         /// the address is not known yet, and is not checked.
         pin: Option<dfs_core::types::CaPin>,
+        /// `None`: the node replaces no other.
+        succession: Option<Succession>,
     },
     User,
+}
+
+/// The request of a joining node to replace a dead one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Succession {
+    pub predecessor: NodeId,
+    /// The joiner has no configured capacity, and takes the predecessor's weight.
+    pub inherits_weight: bool,
+    /// The cluster that the markers of the disks to adopt name; `None`: there are no such disks.
+    pub disk_cluster: Option<ClusterId>,
 }
 
 /// The response to a [`JoinRequest`].
@@ -65,4 +77,7 @@ pub struct Joined {
     /// The CA certificate in DER.
     pub ca: Vec<u8>,
     pub nodes: Vec<NodeAddress>,
+    /// The failure domains with which a node was registered; empty: none.
+    pub zone: String,
+    pub rack: String,
 }

@@ -11,9 +11,10 @@ use crate::output::error::Outcome;
 use crate::support::context::{Context, env_var};
 use crate::support::secret::TokenFlags;
 use dfs_core::config::{Config, LogFormat, Memory, log_format, memory};
-use dfs_core::config::{GatewayConfig, gateway_address, node_name};
+use dfs_core::config::{GatewayConfig, gateway_address, node_id, node_name};
 use dfs_core::config::{ServerConfig, address, advertise, capacity, failure_domain, listen};
 use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::NodeId;
 use dfs_json::NodeReadyJson;
 use dfs_node::NodeHandle;
 use futures::FutureExt;
@@ -29,6 +30,9 @@ dfs serve --data /var/lib/dfs
 
 # Add a node on another machine, with a token from `dfs token create`
 dfs serve --data /var/lib/dfs --join 10.0.0.1:7440 --token \"$TOKEN\"
+
+# Replace the dead node 3, and keep the chunks on its disk
+dfs serve --join 10.0.0.1:7440 --token \"$TOKEN\" --replace 3 --chunks /mnt/disk1/dfs
 
 # Start three nodes that share DFS_JOIN_SECRET; only one has --founder
 dfs serve --data /var/lib/dfs --join dfs1,dfs2,dfs3 --founder
@@ -121,6 +125,11 @@ pub struct Args {
     /// If one has a cluster, join it. Give this flag to one node only
     #[arg(long)]
     founder: bool,
+    /// Remove the offline node with this id for good, and join in its place, so that the other nodes
+    /// move no data. Its zone, rack and capacity are the defaults. Its disks among --chunks are
+    /// verified and kept
+    #[arg(long, value_name = "NODE", value_parser = node_id)]
+    replace: Option<NodeId>,
     #[command(flatten)]
     token: TokenFlags,
     /// Start no node, but ask the running one with the same --http and --tls-cert whether it is
@@ -247,6 +256,7 @@ fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
             args.join
         },
         founder: args.founder || settings.founder,
+        replace: args.replace.or(settings.replace),
         accept_lost_tail: args.accept_lost_tail,
         ..settings
     }

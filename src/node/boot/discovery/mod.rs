@@ -6,7 +6,7 @@ mod exchange;
 mod rule;
 
 use crate::auth::dial_back;
-use crate::boot::advertise::describe_joiner;
+use crate::boot::advertise::{JoinerDisks, describe_joiner};
 use crate::boot::first_start::{has_join_started, join_key};
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Code, Reason, Result};
@@ -64,10 +64,10 @@ pub(super) async fn enroll(
     settings: &ServerSettings,
     socket: &ListenSocket,
     secret: JoinSecret,
-    weight: u32,
+    disks: JoinerDisks,
 ) -> Result<(Credentials, Joined)> {
     let mut discovery = Discovery::start(env, settings, socket, secret).await?;
-    let enrolled = discovery.enroll(weight).await;
+    let enrolled = discovery.enroll(disks).await;
     discovery.close().await;
     enrolled
 }
@@ -153,7 +153,7 @@ impl<'a> Discovery<'a> {
         Ok(false)
     }
 
-    async fn enroll(&mut self, weight: u32) -> Result<(Credentials, Joined)> {
+    async fn enroll(&mut self, disks: JoinerDisks) -> Result<(Credentials, Joined)> {
         loop {
             let mut some = self.listed.clone();
             some.sort_by_cached_key(|_| self.env.rng.u64());
@@ -162,7 +162,7 @@ impl<'a> Discovery<'a> {
                 let listen = self.answering.local_addr();
                 let enrollment = Enrollment {
                     request: key.request_der().to_vec(),
-                    kind: describe_joiner(self.env, self.settings, listen, weight, self.pin).await,
+                    kind: describe_joiner(self.env, self.settings, listen, disks, self.pin).await,
                 };
                 let secret = &self.responder.secret;
                 match ask(&self.dialing, &address, secret, Some(enrollment)).await {
@@ -175,6 +175,16 @@ impl<'a> Discovery<'a> {
                         return Ok((credentials, joined));
                     }
                     Ok(_) => {}
+                    // Waiting would remove a running node as soon as it is offline once.
+                    Err(error)
+                        if self.settings.replace.is_some()
+                            && matches!(
+                                error.code,
+                                Code::Conflict | Code::NotFound | Code::Usage
+                            ) =>
+                    {
+                        return Err(error);
+                    }
                     // For example, the cluster cannot resolve this node's name yet.
                     Err(error) => self.log_wait("admission", &error.to_string()),
                 }
@@ -208,8 +218,8 @@ impl<'a> Discovery<'a> {
             match answer {
                 Ok(Answer::Member) => {
                     *responder.state.lock() = Answer::Joining;
-                    let key =
-                        join_key(self.env, &self.settings.data, &responder.secret.key()).await?;
+                    let ServerSettings { data, replace, .. } = self.settings;
+                    let key = join_key(self.env, data, &responder.secret.key(), *replace).await?;
                     return Ok(Round::Member(address, Box::new(key)));
                 }
                 Ok(answer) => answers.push((address, Some(answer))),

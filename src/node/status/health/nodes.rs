@@ -10,7 +10,8 @@ use dfs_proto::{Fault, HealthCheck, NodeHeartbeat, NodeInfo, NodeState, NodeStat
 use std::collections::BTreeMap;
 
 /// The end of the hint for a node that is offline.
-pub(super) const REMOVE_HINT: &str = "; if it is lost for good, run `dfs node rm --force`";
+pub(super) const REMOVE_HINT: &str =
+    "; if it is lost for good, run `dfs node rm --force`, or join a new node with `--replace`";
 
 /// Disk usage, in percent, above which a node's state is warning or critical.
 const DISK_WARNING_PERCENT: u64 = 85;
