@@ -46,6 +46,8 @@ struct NodeHost {
     in_use: bool,
     /// The first start of this node bootstraps the cluster. All other nodes join it.
     bootstraps: bool,
+    /// The node that the next one on this host replaces.
+    predecessor: Option<NodeId>,
 }
 
 /// A failed node start.
@@ -102,6 +104,7 @@ impl SimCluster {
             credentials: Arc::new(Mutex::new(issue(Subject::Node(NodeId(1)), NODE_DAYS))),
             keks: Arc::new(Mutex::new(vec![kek.clone()])),
             nodes: Vec::new(),
+            predecessor: None,
         };
         let nodes = (0..node_hosts)
             .map(|host| NodeHost {
@@ -112,6 +115,7 @@ impl SimCluster {
                 restart_at: None,
                 in_use: host < config.nodes,
                 bootstraps: host == 0,
+                predecessor: None,
             })
             .collect();
         let admin = issue(Subject::user("admin", "admin", true).unwrap(), ADMIN_DAYS);
@@ -172,7 +176,19 @@ impl SimCluster {
         node.bootstraps = false;
         *node.initialized.lock() = false;
         *node.credentials.lock() = None;
+        node.predecessor = None;
         node.host.wipe();
+    }
+
+    /// Kills a host's node, which loses its data directory but not its chunk disks. The next start
+    /// joins with `--replace`.
+    pub fn replace(&mut self, number: usize) {
+        self.stop_node(number, CrashKind::Killed, None);
+        let predecessor = self.id_of(number);
+        let node = &mut self.nodes[number];
+        node.bootstraps = false;
+        node.predecessor = predecessor;
+        *node.initialized.lock() = false;
     }
 
     /// Returns the HOST:PORT of all nodes, rotated by `from`.
@@ -215,7 +231,9 @@ impl SimCluster {
             return;
         }
         let first = !*node.initialized.lock();
-        if first {
+        if first && node.predecessor.is_some() {
+            node.host.lose_data_dir();
+        } else if first {
             // Discard what an interrupted first start left; it was never served.
             node.host.wipe();
         }
@@ -240,6 +258,7 @@ impl SimCluster {
         let join_config = JoinConfig {
             tls: self.client_tls.clone(),
             addresses,
+            predecessor: node.predecessor,
         };
         self.trace
             .record(self.world.now(), format_args!("node {number} starts"));

@@ -1,12 +1,13 @@
 //! One simulated host: a disk that outlives processes, a wall clock that may be skewed, and
 //! numbered process incarnations. Owned by the simulated cluster.
 
+use crate::harness::config::DIR;
 use crate::harness::network::HostId;
 use crate::harness::world::World;
 use dfs_core::error::Result;
 use dfs_env::kv::{KvEngine, KvOp, ModelEngine};
 use dfs_env::sim::{self, Fault, SimDisk, SimHandles};
-use dfs_env::{Clock, Env};
+use dfs_env::{Clock, Disk, Env, OpenMode};
 use dfs_store::chunks::SimDisks;
 use parking_lot::Mutex;
 use std::path::Path;
@@ -110,6 +111,24 @@ impl SimHost {
     pub fn wipe(&mut self) {
         self.disk = SimDisk::new(self.seed.wrapping_add(self.incarnations));
         self.disk.set_limit(Some(DISK_BYTES));
+    }
+
+    /// Like [`SimHost::wipe`], but keeps the files of the chunk disks.
+    pub fn lose_data_dir(&mut self) {
+        let old = self.disk.clone();
+        self.wipe();
+        let mut files = old.files();
+        files.retain(|(path, _)| !path.starts_with(DIR));
+        at_once(async {
+            for (path, _) in files {
+                let dir = path.parent().unwrap();
+                self.disk.create_dir(dir).await.unwrap();
+                let file = self.disk.open(&path, OpenMode::CreateNew).await.unwrap();
+                let bytes = old.contents(&path).unwrap();
+                file.write_sync(0, vec![bytes]).await.unwrap();
+                self.disk.sync_dir(dir).await.unwrap();
+            }
+        });
     }
 
     pub fn is_alive(&self) -> bool {

@@ -6,7 +6,7 @@ use crate::harness::host::ProcessContext;
 use crate::harness::socket::Sockets;
 use dfs_client::{Client, ConnectOptions, admin};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ClusterId, Policy};
+use dfs_core::types::{ClusterId, NodeId, Policy};
 use dfs_env::OpenMode;
 use dfs_net::ClientTls;
 use dfs_node::testing::{self, NodeCredentials, SimNode, Sizes, StartParams};
@@ -27,6 +27,8 @@ const MARKER: &str = "/node/node";
 pub struct JoinConfig {
     pub tls: ClientTls,
     pub addresses: Vec<String>,
+    /// The node to replace.
+    pub predecessor: Option<NodeId>,
 }
 
 impl JoinConfig {
@@ -47,7 +49,14 @@ impl JoinConfig {
         };
         let (token, _) = client.admin().call(request).await?;
         let endpoint = at(20_002).endpoint(&process.env, None)?;
-        testing::join(&process.env, &endpoint, &self.addresses, &token).await
+        testing::join(
+            &process.env,
+            &endpoint,
+            &self.addresses,
+            &token,
+            self.predecessor,
+        )
+        .await
     }
 }
 

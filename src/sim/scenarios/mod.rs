@@ -19,5 +19,6 @@ mod full_disks;
 mod full_links;
 mod lost_chunks;
 mod lost_quorum;
+mod replaced_node;
 mod triple_loss;
 mod wrong_clocks;

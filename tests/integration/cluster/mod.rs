@@ -9,6 +9,7 @@ mod membership;
 mod metrics;
 mod quotas;
 mod read_levels;
+mod replacement;
 mod shards;
 mod snapshot_reads;
 mod space;
