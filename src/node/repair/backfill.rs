@@ -14,12 +14,23 @@
 //! together they have no intact replica, or fewer than k fragments. Readers thus gain nothing from
 //! the older epochs, and a rewritten chunk goes to its owners in the newest one. If even one node
 //! cannot be queried, the chunk counts as missing instead.
+//!
+//! - `scan`: the result of a scan, and the time of the next one.
+//! - `restore`: fetches the missing fragments, in the order of `backlog`.
+//! - `queue`: repairs single fragments between scans; `excess`: deletes those that belong elsewhere.
+
+mod backlog;
+mod excess;
+mod queue;
+mod restore;
+mod scan;
 
 use crate::chunk::repair_queue::HINT_DELAY;
 use crate::repair::all_shards::ALL_SHARDS_QUERY_MAX;
-use crate::repair::backlog::Backlog;
+use crate::repair::backfill::backlog::Backlog;
+use crate::repair::backfill::scan::{BackfillScan, ColocatedShards, ScanBackoff};
 use crate::repair::component::{Repair, UnreadableChunks};
-use crate::repair::scan::{BackfillScan, ColocatedShards, ScanBackoff, ScanTopology};
+use crate::repair::topology::ScanTopology;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, Epoch, FragmentId, GroupId};
 use dfs_env::worker::{Errors, Worker};

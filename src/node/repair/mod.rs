@@ -1,9 +1,8 @@
 //! The `Repair` component: background work that keeps this node's data intact.
 //!
 //! - `component`: the component's state.
-//! - `backfill`: finds the fragments that belong here; `scan` and `progress` hold its results.
-//! - `restore`: fetches the missing ones, in the order of `backlog`.
-//! - `queue`: repairs single fragments between scans; `excess`: deletes those that belong elsewhere.
+//! - `backfill`: keeps on this node the fragments that belong here; `progress` has its counters, and
+//!   `topology` what a scan depends on.
 //! - `damage`: whether the cluster has unreadable chunks, and which.
 //! - `disks`: checks, replaces and drains the chunk disks.
 //! - `gc`: deletes unreferenced chunks; `all_shards` finds them, and `stall` notices if that fails.
@@ -15,20 +14,16 @@
 
 mod all_shards;
 pub(crate) mod backfill;
-mod backlog;
 pub(crate) mod component;
 mod damage;
 pub(crate) mod disks;
-mod excess;
 pub(crate) mod gc;
 pub(crate) mod log;
 mod progress;
-mod queue;
 pub(crate) mod records;
 mod references;
-mod restore;
-mod scan;
 pub(crate) mod scrub;
 mod shared_pages;
 pub(crate) mod space;
 mod stall;
+mod topology;

@@ -4,8 +4,8 @@
 use crate::cluster::view::ClusterState;
 use crate::repair::all_shards::Responses;
 use crate::repair::component::Repair;
-use crate::repair::scan::ScanTopology;
 use crate::repair::shared_pages::{PageKey, ScannedPage};
+use crate::repair::topology::ScanTopology;
 use crate::replica::group::Group;
 use crate::storage::GroupView;
 use dfs_core::error::{Code, Error, Result};

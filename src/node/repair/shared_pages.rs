@@ -4,7 +4,7 @@
 //! A node gets only a page whose scan began after its own backfill did. It thus misses no reference
 //! that a scan of its own would have had to find.
 
-use crate::repair::scan::ScanTopology;
+use crate::repair::topology::ScanTopology;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, FragmentId, GroupId, NodeId};
 use dfs_proto::call::ReferencePage;

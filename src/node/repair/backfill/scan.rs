@@ -2,9 +2,8 @@
 //! task.
 
 use crate::chunk::fetch::Absence;
-use crate::cluster::view::ClusterState;
-use crate::repair::backlog::Backlog;
-use dfs_core::types::{ChunkId, Epoch, FragmentId, GroupId, NodeId, ShardTime};
+use crate::repair::backfill::backlog::Backlog;
+use dfs_core::types::{ChunkId, FragmentId, GroupId, ShardTime};
 use dfs_proto::LOST_CHUNKS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,22 +33,6 @@ const FAILED_SCAN_DELAY_MAX: Duration = Duration::from_secs(15);
 const COUNTED_EXACTLY_MAX: usize = 65_536;
 /// Missing chunks that are remembered, to detect when they arrive.
 const MISSING_SAMPLE_MAX: usize = 64;
-
-/// The epoch and the offline nodes that a scan runs under. A change to either invalidates the scan.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct ScanTopology {
-    pub epoch: Epoch,
-    offline: BTreeSet<NodeId>,
-}
-
-impl ScanTopology {
-    pub fn of(view: &ClusterState) -> ScanTopology {
-        ScanTopology {
-            epoch: view.newest_epoch(),
-            offline: view.offline.clone(),
-        }
-    }
-}
 
 /// What one backfill scan found and did.
 #[derive(Clone, Debug, Default)]

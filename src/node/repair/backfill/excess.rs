@@ -12,8 +12,9 @@
 
 use crate::chunk::survey::ChunkSurvey;
 use crate::cluster::view::ClusterState;
+use crate::repair::backfill::scan::BackfillScan;
 use crate::repair::component::Repair;
-use crate::repair::scan::{BackfillScan, ScanTopology};
+use crate::repair::topology::ScanTopology;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, FragmentId, Redundancy};
 use dfs_proto::ChunkCheck;

@@ -6,10 +6,11 @@
 
 use crate::chunk::fetch::Absence;
 use crate::chunk::survey::ChunkSurvey;
-use crate::repair::backlog::Priority;
+use crate::repair::backfill::backlog::Priority;
+use crate::repair::backfill::scan::BackfillScan;
 use crate::repair::component::Repair;
 use crate::repair::gc::ReferenceSource;
-use crate::repair::scan::{BackfillScan, ScanTopology};
+use crate::repair::topology::ScanTopology;
 use dfs_core::error::Result;
 use dfs_core::types::FragmentId;
 use dfs_proto::ChunkCheck;
