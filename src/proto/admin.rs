@@ -298,6 +298,9 @@ pub struct RepairInfo {
     pub wanted: u64,
     /// Chunks that belong on the node and are missing.
     pub missing: u64,
+    /// Chunks that belong on the node, and that handoff nodes store in its place because it had no
+    /// space. They have their full redundancy, and are not `missing`.
+    pub misplaced: u64,
     /// Missing chunks that no other node could provide.
     pub lost: u64,
     /// Excess replicas: chunks that the node stores but that belong elsewhere.

@@ -44,7 +44,7 @@ pub use bulk::{
 };
 pub use ca::{CipherOfCa, ManageCa, ReissueUser, StoreCaStep};
 pub use chunk_read::{GetChunk, WrongParity};
-pub use chunk_repair::{Damage, Losses, Missing, NameLostFiles, Referenced};
+pub use chunk_repair::{Damage, DiskLost, Losses, Missing, NameLostFiles, Referenced};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk, RelayChunk};
 pub use table::{ClientCall, PeerCall};
 

@@ -311,6 +311,8 @@ pub enum PeerRequest {
     Damage,
     /// Asks the leader of a shard about the unreadable chunks that it references.
     Losses(GroupId, LossQuery),
+    /// The sender has lost a chunk disk, and with it any copies that it had in place of the receiver.
+    DiskLost,
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.

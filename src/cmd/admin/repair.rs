@@ -20,7 +20,8 @@ dfs repair --from /mnt/backups";
 
 /// Show missing and lost chunks, or put lost ones back from a backup
 ///
-/// Each node compares the chunks that it should hold with those that it has. Exits with status 10
+/// Each node compares the chunks that it should hold with those that it has. Those for which it has
+/// no space are copied to other nodes, and are then misplaced instead of missing. Exits with status 10
 /// if a node did not respond.
 ///
 /// With --from, an administrator stores every lost or offline chunk again whose bytes any backup in
@@ -55,6 +56,7 @@ fn show(cx: &Context, nodes: Vec<RepairInfo>) -> Outcome {
         "NODE",
         "EXPECTED",
         "MISSING",
+        "MISPLACED",
         "LOST",
         "EXCESS",
         "COPIED",
@@ -78,6 +80,10 @@ fn show(cx: &Context, nodes: Vec<RepairInfo>) -> Outcome {
             match node.missing {
                 0 => counted(0),
                 missing => missing.to_string(),
+            },
+            match node.misplaced {
+                0 => counted(0),
+                misplaced => misplaced.to_string(),
             },
             counted(node.lost),
             counted(node.excess),

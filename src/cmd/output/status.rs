@@ -265,7 +265,13 @@ fn render_ring(ring: RingHealth) -> String {
         Some(ago) => format!("counted {} ago", duration(ago)),
         None => "not counted by all nodes yet".into(),
     };
-    format!("ring: copies under-replicated {missing}, moving {moving}, lost {lost} ({counted})\n")
+    let misplaced = match ring.misplaced {
+        0 => String::new(),
+        copies => format!(", misplaced {}", figure(copies)),
+    };
+    format!(
+        "ring: copies under-replicated {missing}{misplaced}, moving {moving}, lost {lost} ({counted})\n"
+    )
 }
 
 fn duration(millis: u64) -> String {

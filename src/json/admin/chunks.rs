@@ -61,6 +61,7 @@ json_view! {
         "node": it.node,
         "wanted": it.wanted,
         "missing": it.missing,
+        "misplaced": it.misplaced,
         "lost": it.lost,
         "surplus": it.excess,
         "copied": it.copied,

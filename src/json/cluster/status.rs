@@ -127,6 +127,8 @@ struct RingJson {
     under_replicated: u64,
     /// The under-replicated copies that have no node available for them.
     without_node: u64,
+    /// Copies that another node stores for an owner without space. They are not under-replicated.
+    misplaced: u64,
     /// Excess replicas: copies on a node that no longer owns them.
     moving: u64,
     /// Missing copies that can be neither fetched nor rebuilt.
@@ -323,6 +325,7 @@ fn ring_json(ring: RingHealth) -> RingJson {
     RingJson {
         under_replicated: ring.under_replicated,
         without_node: ring.without_node,
+        misplaced: ring.misplaced,
         moving: ring.moving,
         lost: ring.lost,
         counted_ms_ago: ring.counted_ms_ago,

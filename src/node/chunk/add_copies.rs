@@ -92,7 +92,7 @@ impl Chunks {
     }
 
     /// Has a node, which may be this one, run [`Self::copy_from`].
-    pub(super) async fn request_copy(
+    pub(crate) async fn request_copy(
         self: &Arc<Self>,
         holder: Holder,
         len: u32,
@@ -116,7 +116,7 @@ impl Chunks {
     /// or is rebuilt. The fetch continues if the caller stops waiting.
     ///
     /// # Errors
-    /// `busy` if this fragment or too many others are being fetched.
+    /// `busy` if this fragment or too many others are being fetched; `no_space`.
     pub(crate) async fn copy_from(
         self: &Arc<Self>,
         source: NodeId,
@@ -130,6 +130,8 @@ impl Chunks {
         if stored == [Some(u64::from(len))] {
             return Ok(());
         }
+        // Otherwise the source would start to read the chunk in vain.
+        self.storage.ensure_chunk_space()?;
         {
             let mut copying = self.copying.lock();
             if copying.len() >= COPYING_MAX || !copying.insert(fragment) {

@@ -7,7 +7,8 @@
 //! or fetches everything makes the epoch **clean** on this node. The root group's leader closes
 //! older epochs once all nodes report that.
 //!
-//! The failure of a disk withdraws that report at once, and starts a new scan.
+//! The failure of a disk withdraws that report at once, and starts a new scan. So does that of a
+//! disk on another node, if this one has handed fragments off.
 //!
 //! A **lost** chunk does not keep an epoch open. Lost means that every node of the cluster,
 //! including owners in older epochs and offline nodes, was queried under the newest epoch and
@@ -17,10 +18,13 @@
 //!
 //! - `scan`: the result of a scan, and the time of the next one.
 //! - `restore`: fetches the missing fragments, in the order of `backlog`.
+//! - `handoff`: has other nodes store those for which there is no space, as `coverage` decides.
 //! - `queue`: repairs single fragments between scans; `excess`: deletes those that belong elsewhere.
 
 mod backlog;
+mod coverage;
 mod excess;
+mod handoff;
 mod queue;
 mod restore;
 mod scan;
@@ -81,6 +85,8 @@ pub(crate) struct BackfillWorker {
     done: Option<ScanTopology>,
     /// Time of the next scan.
     next: Duration,
+    /// Until this time, a node without space does not act on a request for a scan.
+    paused_until: Duration,
     backoff: ScanBackoff,
     sample: MissingSample,
     /// The backlog with which the next scan starts.
@@ -105,15 +111,12 @@ impl Worker for BackfillWorker {
         repair.send_repair_hints().await;
         let now = repair.env.clock.now();
         repair.shared_pages.evict(now);
-        // A full node gets a hint for every copy that it rejects. Defer the scan until there is
-        // space.
-        if repair.storage.ensure_chunk_space().is_ok()
-            && repair.chunks.repair_queue().take_scan_request()
-        {
+        let may_scan = !repair.uses_handoff_nodes() || now >= self.paused_until;
+        if may_scan && repair.chunks.repair_queue().take_scan_request() {
             self.next = self.next.min(now + HINT_DELAY);
         }
         let topology = ScanTopology::of(&repair.cluster.view());
-        let disks = repair.storage.chunk_store().changes();
+        let disks = repair.disk_changes();
         let disks_changed = repair.backfill.lock().reset_if_disks_changed(disks);
         let topology_changed = disks_changed || self.done.as_ref() != Some(&topology);
         let reach = Reach::of(repair);
@@ -136,18 +139,7 @@ impl Worker for BackfillWorker {
         repair.backfill.lock().running = false;
         self.unfinished = (result.is_err() || !scan.is_clean()).then_some(reach);
         let pause = match result {
-            Ok(()) => {
-                let pause = self.backoff.after_scan(&scan, topology_changed);
-                self.sample = MissingSample {
-                    had_space: repair.storage.ensure_chunk_space().is_ok(),
-                    chunks: scan.missing_sample,
-                };
-                let took = repair.env.clock.now().saturating_sub(scan.began);
-                let routine = self
-                    .backoff
-                    .until_routine_scan(took, repair.cluster.ticket_time());
-                routine.filter(|_| scan.excess == 0).unwrap_or(pause)
-            }
+            Ok(()) => self.pause_after(repair, scan, topology_changed),
             Err(error) => {
                 tracing::debug!(%error, "backfill scan failed");
                 errors.record(&error);
@@ -161,6 +153,30 @@ impl Worker for BackfillWorker {
     fn queue_length(repair: &Repair) -> Option<u64> {
         let queued = repair.chunks.repair_queue().pending_count();
         Some(queued + repair.backfill.lock().missing)
+    }
+}
+
+impl BackfillWorker {
+    /// Records a complete scan, and returns the time until the next one.
+    fn pause_after(&mut self, repair: &Repair, scan: BackfillScan, is_first: bool) -> Duration {
+        let now = repair.env.clock.now();
+        let took = now.saturating_sub(scan.began);
+        let had_space = repair.storage.ensure_chunk_space().is_ok();
+        let mut pause = self.backoff.after_scan(&scan, is_first);
+        let while_full = ScanBackoff::pause_while_full(took);
+        self.paused_until = now + while_full;
+        // No other node has taken anything, and asking them all again is expensive.
+        if !had_space && !is_first && scan.moved == 0 && !scan.is_clean() {
+            pause = pause.max(while_full);
+        }
+        self.sample = MissingSample {
+            had_space,
+            chunks: scan.missing_sample,
+        };
+        let routine = self
+            .backoff
+            .until_routine_scan(took, repair.cluster.ticket_time());
+        routine.filter(|_| scan.excess == 0).unwrap_or(pause)
     }
 }
 
@@ -228,11 +244,14 @@ impl Repair {
             return Err(error);
         }
         self.replace_unreadable_chunks(scan);
+        let misplaced = scan.misplaced.count();
+        self.backfill.set_relies_on_handoffs(misplaced > 0);
         {
             let now = self.env.clock.now();
             let mut progress = self.backfill.lock();
             progress.wanted = scan.wanted.count();
             progress.missing = scan.missing;
+            progress.misplaced = misplaced;
             progress.lost = scan.lost;
             progress.unavailable = scan.unavailable;
             progress.last_scan_started = Some(began);
@@ -263,7 +282,7 @@ impl Repair {
     }
 
     pub(super) fn ensure_scan_topology(&self, topology: &ScanTopology) -> Result<()> {
-        if self.backfill.lock().disk_changes != self.storage.chunk_store().changes() {
+        if self.backfill.lock().disk_changes != self.disk_changes() {
             return Err(Error::new(Code::Busy, "a disk has failed or was replaced"));
         }
         if ScanTopology::of(&self.cluster.view()) == *topology {

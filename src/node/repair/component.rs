@@ -101,10 +101,21 @@ impl Repair {
         self.gc.failures.lock().stall.clone()
     }
 
+    /// Returns a number that grows whenever a disk that may hold this node's fragments fails or is
+    /// replaced, here or on a handoff node.
+    pub(super) fn disk_changes(&self) -> u64 {
+        self.storage.chunk_store().changes() + self.backfill.handoff_losses()
+    }
+
+    /// Handles another node's report that it has lost a disk.
+    pub(crate) fn on_remote_disk_loss(&self) {
+        self.backfill.record_remote_disk_loss();
+    }
+
     /// Returns the backfill progress, for display to operators.
     pub(crate) fn backfill_info(&self) -> RepairInfo {
         let now = self.env.clock.now();
-        let disks = self.storage.chunk_store().changes();
+        let disks = self.disk_changes();
         self.backfill.info(self.local.id, now, disks)
     }
 
@@ -118,9 +129,10 @@ impl Repair {
         self.backfill.lock().unavailable
     }
 
-    /// Returns the newest epoch under which this node had all its chunks, except lost ones.
+    /// Returns the newest epoch under which this node had all its chunks, except lost and
+    /// misplaced ones.
     pub(crate) fn clean_epoch(&self) -> Epoch {
-        let disks = self.storage.chunk_store().changes();
+        let disks = self.disk_changes();
         self.backfill.current(disks).clean_epoch
     }
 }

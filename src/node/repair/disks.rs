@@ -2,7 +2,10 @@
 //! held.
 
 use crate::repair::component::Repair;
+use dfs_core::types::NodeId;
 use dfs_env::worker::{Errors, Worker};
+use dfs_proto::call;
+use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,10 +13,43 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between attempts to move chunks. Each attempt that has work reads all indexes.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(30);
+/// Nodes that are told of a lost disk after one check, and the time for each to respond.
+const NOTIFIED_NODES_MAX: usize = 256;
+const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Measures the disks, notices those that have failed, and opens their replacements.
 #[derive(Default)]
-pub(crate) struct DiskCheckWorker;
+pub(crate) struct DiskCheckWorker {
+    /// `ChunkDisks::changes` at the last check.
+    changes: u64,
+    /// The nodes that have yet to learn of the last change.
+    unnotified: Vec<NodeId>,
+}
+
+impl DiskCheckWorker {
+    /// Tells the other nodes of a lost disk, which may have held copies in their place. A node that
+    /// is down scans when it returns.
+    async fn notify_others(&mut self, repair: &Repair) {
+        let view = repair.cluster.view();
+        let changes = repair.storage.chunk_store().changes();
+        if std::mem::replace(&mut self.changes, changes) != changes {
+            self.unnotified = view.rings.newest().nodes().to_vec();
+        }
+        self.unnotified
+            .retain(|node| *node != repair.local.id && !view.is_down(*node));
+        let count = self.unnotified.len().min(NOTIFIED_NODES_MAX);
+        let peers = repair.cluster.peers();
+        let mut notices = Vec::new();
+        for node in self.unnotified.drain(..count) {
+            notices.push(async move {
+                let sent = peers.call(node, call::DiskLost, NOTICE_TIMEOUT).await;
+                sent.is_err().then_some(node)
+            });
+        }
+        let failed = join_all(notices).await;
+        self.unnotified.extend(failed.into_iter().flatten());
+    }
+}
 
 impl Worker for DiskCheckWorker {
     type Component = Repair;
@@ -25,6 +61,7 @@ impl Worker for DiskCheckWorker {
 
     async fn work(&mut self, repair: &Arc<Repair>, _: &Errors) {
         repair.storage.chunk_store().check().await;
+        self.notify_others(repair).await;
     }
 }
 

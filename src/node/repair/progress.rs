@@ -3,6 +3,7 @@
 use dfs_core::types::{Epoch, FragmentId, FragmentLayout, NodeId};
 use dfs_proto::RepairInfo;
 use parking_lot::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Backfill progress of this node.
@@ -11,6 +12,7 @@ pub(super) struct Progress {
     pub wanted: u64,
     /// Updated live while a scan fetches chunks; otherwise the result of the last scan.
     pub missing: u64,
+    pub misplaced: u64,
     pub lost: u64,
     pub unavailable: u64,
     pub excess: u64,
@@ -24,7 +26,7 @@ pub(super) struct Progress {
     /// Epoch of the last scan that found everything. A slow scan may miss a file that moved from a
     /// shard queried late to one queried early; the next scan finds it.
     pub last_complete_epoch: Epoch,
-    /// `ChunkDisks::changes` at the start of the latest scan.
+    /// `Repair::disk_changes` at the start of the latest scan.
     pub disk_changes: u64,
 }
 
@@ -45,6 +47,10 @@ impl Progress {
 #[derive(Default)]
 pub(super) struct BackfillProgress {
     progress: Mutex<Progress>,
+    /// The running or the last scan counts on copies that handoff nodes have.
+    relies_on_handoffs: AtomicBool,
+    /// How often another node has reported the loss of a disk meanwhile.
+    handoff_losses: AtomicU64,
 }
 
 impl BackfillProgress {
@@ -77,11 +83,41 @@ impl BackfillProgress {
         progress.missing = progress.missing.max(chunks);
     }
 
-    /// Counts a missing fragment that a scan has fetched.
-    pub fn record_scan_fetch(&self, fragment: FragmentId, chunk_len: u32) {
+    /// Counts a missing or misplaced fragment that a scan has fetched.
+    pub fn record_scan_fetch(&self, fragment: FragmentId, chunk_len: u32, was_misplaced: bool) {
         self.record_fetch(fragment, chunk_len);
         let mut progress = self.progress.lock();
+        if was_misplaced {
+            progress.misplaced = progress.misplaced.saturating_sub(1);
+        } else {
+            progress.missing = progress.missing.saturating_sub(1);
+        }
+    }
+
+    /// Counts a missing fragment that has become a misplaced one.
+    pub fn record_handoff(&self) {
+        let mut progress = self.progress.lock();
         progress.missing = progress.missing.saturating_sub(1);
+        progress.misplaced += 1;
+    }
+
+    pub fn relies_on_handoffs(&self) -> bool {
+        self.relies_on_handoffs.load(Ordering::SeqCst)
+    }
+
+    pub fn set_relies_on_handoffs(&self, relies: bool) {
+        self.relies_on_handoffs.store(relies, Ordering::SeqCst);
+    }
+
+    /// Records that another node has lost a disk, if that may have held a copy for this node.
+    pub fn record_remote_disk_loss(&self) {
+        if self.relies_on_handoffs() {
+            self.handoff_losses.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    pub fn handoff_losses(&self) -> u64 {
+        self.handoff_losses.load(Ordering::SeqCst)
     }
 
     /// Sets the number of remaining excess replicas.
@@ -105,6 +141,7 @@ impl BackfillProgress {
             // A running scan may have found more missing chunks than the last one has counted.
             wanted: progress.wanted.max(progress.missing),
             missing: progress.missing,
+            misplaced: progress.misplaced,
             lost: progress.lost,
             excess: progress.excess,
             copied: progress.copied,

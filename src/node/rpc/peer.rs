@@ -272,6 +272,10 @@ impl Node {
                     .report_wrong_parity(self.local.id, fragment, len);
                 Ok(PeerResponse::Done)
             }
+            PeerRequest::DiskLost => {
+                self.repair.on_remote_disk_loss();
+                Ok(PeerResponse::Done)
+            }
             PeerRequest::RepairNow => {
                 self.chunks.repair_queue().request_scan();
                 Ok(PeerResponse::Done)

@@ -1,6 +1,6 @@
 //! `dfs fsck`: a read-only check, served by the shard's leader. It checks the records, recursive
 //! stats, subtree checksums and references of every replica, and that every referenced chunk is on
-//! its whole acting set. On request it first verifies the bytes of all chunks on all nodes. That
+//! its whole acting set, or on handoff nodes for the owners without space. On request it first verifies the bytes of all chunks on all nodes. That
 //! takes corrupt copies out of use, so that the references then name the files that they belong to.
 //!
 //! A check may take days, so the client requests it in parts. A new leader resumes where the last
@@ -8,6 +8,7 @@
 //! single part, because it runs under one read view.
 
 use crate::chunk::survey::ChunkSurvey;
+use crate::cluster::liveness::rejects_chunks;
 use crate::status::chunk_files::files_of;
 use crate::status::component::Status;
 use crate::storage::GroupView;
@@ -18,7 +19,7 @@ use dfs_proto::{
     VersionState, call,
 };
 use futures::future::join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Approximate duration of one part.
@@ -279,6 +280,7 @@ impl Status {
         let end = self.env.clock.now() + PART_DURATION;
         let mut problems: Vec<Shortfall> = Vec::new();
         let mut missing = 0;
+        let mut full = None;
         let next = 'pages: loop {
             let machine = self.replicas.shard(shard)?.machine.clone();
             let read =
@@ -291,7 +293,7 @@ impl Status {
                     problems.retain(|it| Some(it.chunk.hash) != next);
                     break 'pages next;
                 }
-                let short = self.fsck_chunk_copies(shard, batch).await?;
+                let short = self.fsck_chunk_copies(shard, batch, &mut full).await?;
                 missing += short.iter().filter(|it| it.spare.is_none()).count();
                 problems.extend(short);
             }
@@ -309,11 +311,13 @@ impl Status {
         Ok(next)
     }
 
-    /// Checks that each of these chunks is on its whole acting set with the right length.
+    /// Checks that each of these chunks is on its whole acting set with the right length. `full` caches
+    /// [`Self::nodes_without_space`].
     async fn fsck_chunk_copies(
         &self,
         shard: GroupId,
         chunks: &[(ChunkId, u32)],
+        full: &mut Option<BTreeSet<NodeId>>,
     ) -> Result<Vec<Shortfall>> {
         let view = self.cluster.view();
         let mut surveys = Vec::with_capacity(chunks.len());
@@ -327,7 +331,15 @@ impl Status {
         self.chunks
             .survey(&mut surveys, ChunkCheck::CountOnly)
             .await;
-        surveys.retain(|survey| survey.holders.len() < expected_holders(survey));
+        let is_short = |survey: &ChunkSurvey| survey.holders.len() < expected_holders(survey);
+        if full.is_none() && surveys.iter().any(is_short) {
+            *full = Some(self.nodes_without_space().await);
+        }
+        if let Some(full) = full {
+            let adding = self.repair.add_handoff_copies(&view, &mut surveys, full);
+            adding.await;
+        }
+        surveys.retain(is_short);
         // Former owners and handoff nodes may have what the acting set lacks.
         let mut searches = Vec::new();
         for survey in surveys.iter().filter(|survey| !survey.is_readable()) {
@@ -358,6 +370,16 @@ impl Status {
             self.chunks.repair_queue().hint_missing(lacking.copied());
         }
         Ok(problems)
+    }
+
+    /// Returns the nodes whose chunks may rightly be on handoff nodes.
+    async fn nodes_without_space(&self) -> BTreeSet<NodeId> {
+        let mut heartbeats = self.last_heartbeats().await.unwrap_or_default();
+        heartbeats.retain(|(.., heartbeat)| {
+            let repair = heartbeat.repair.as_ref();
+            rejects_chunks(heartbeat) || repair.is_some_and(|it| it.misplaced > 0)
+        });
+        heartbeats.into_iter().map(|(node, ..)| node).collect()
     }
 
     /// Reports chunks under the path and version of their files, the unreadable ones first. The

@@ -270,6 +270,7 @@ mod tests {
                     node: info.node,
                     wanted: 100,
                     missing: 0,
+                    misplaced: 0,
                     lost: 0,
                     excess: 0,
                     copied: 0,

@@ -97,7 +97,7 @@ fn a_full_node_does_not_fetch_chunks() {
 /// A full node is notified of every copy that it could not take, and would otherwise run a full
 /// scan each time.
 #[test]
-fn a_full_node_defers_its_backfill_scan_until_it_has_space() {
+fn a_full_node_pauses_between_the_scans_that_are_requested() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(1)).await.unwrap();
         let node = process.node.clone();
@@ -110,7 +110,7 @@ fn a_full_node_defers_its_backfill_scan_until_it_has_space() {
         // After a long idle period, the next periodic scan is far off.
         tokio::time::sleep(Duration::from_secs(300)).await;
         let moment = Duration::from_secs(5);
-        for (is_full, scans) in [(true, false), (false, true)] {
+        for (is_full, scans) in [(true, true), (true, false), (false, true)] {
             node.storage.set_low_on_space(is_full);
             if is_full {
                 node.chunks.repair_queue().request_scan();

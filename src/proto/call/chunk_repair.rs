@@ -22,6 +22,9 @@ calls! {
     NameLostFiles { group: GroupId, chunks: Vec<ChunkId> } as FilesOfChunks { group, chunks }
         -> Vec<LostFile> { LostFiles(files) => files }
 
+    /// Has the receiver look for its handoff copies again.
+    DiskLost -> () { Done => () }
+
     /// Returns what the receiver knows about unreadable chunks.
     Damage -> NodeDamage { Damage(damage) => damage }
 

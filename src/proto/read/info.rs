@@ -216,6 +216,8 @@ pub struct RingHealth {
     pub under_replicated: u64,
     /// The under-replicated copies that have no node to be on: there are fewer nodes than copies.
     pub without_node: u64,
+    /// Copies that a handoff node stores for an owner without space. They are not under-replicated.
+    pub misplaced: u64,
     /// Copies that are still on a node where they no longer belong.
     pub moving: u64,
     /// Copies that are missing and that no responding node can provide.

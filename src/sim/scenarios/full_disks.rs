@@ -148,7 +148,9 @@ fn handoff_copies_satisfy_writes_while_owners_are_full() {
         let client = connector.connect().await;
         loop {
             let report = client.admin().fsck(&DfsPath::root(), true).await;
-            *complete_flag.lock() = report.is_ok_and(|report| report.problems.is_empty());
+            let status = client.admin().status().await;
+            *complete_flag.lock() = report.is_ok_and(|report| report.problems.is_empty())
+                && status.is_ok_and(|it| it.ring.under_replicated + it.ring.misplaced == 0);
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     });

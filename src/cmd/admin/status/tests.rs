@@ -72,6 +72,7 @@ fn status() -> ClusterStatus {
         ring: RingHealth {
             under_replicated: 3,
             without_node: 2,
+            misplaced: 4,
             moving: 2,
             lost: 1,
             counted_ms_ago: Some(12_000),
@@ -105,7 +106,7 @@ SHARD  PREFIX  LEADER  REPLICAS  ENTRIES  BYTES   OPS/S  TO PURGE
 1      /       1       1         40       2.0KiB  731    0
 1 shard, and 1 in the trash; `dfs shard ls` lists them all
 
-ring: copies under-replicated 3, moving 2, lost 1 (counted 12s ago)
+ring: copies under-replicated 3, misplaced 4, moving 2, lost 1 (counted 12s ago)
 ";
     assert_eq!(render_status(&status()), expected);
 }
@@ -161,7 +162,8 @@ fn the_json_has_null_for_old_and_unknown_figures() {
     assert_eq!(json["shards"][0], first);
     assert_eq!(json["shards"][1]["entries"], Value::Null);
     let ring = json!({
-        "under_replicated": 3, "without_node": 2, "moving": 2, "lost": 1, "counted_ms_ago": 12000,
+        "under_replicated": 3, "without_node": 2, "misplaced": 4, "moving": 2, "lost": 1,
+        "counted_ms_ago": 12000,
     });
     assert_eq!(json["ring"], ring);
 }

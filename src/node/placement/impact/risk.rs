@@ -8,7 +8,7 @@
 //!    owners have their part, and the others may not know that they lack it. So only the failures
 //!    that an acknowledgement covers count. A sample of chunks never decides that they are safe.
 //! 3. Every remaining owner has counted its copies under the present ring, and lacks none that
-//!    another node could provide.
+//!    another node could provide. A misplaced copy may be on any stopped node, in any domain.
 //! 4. Enough nodes take new chunks, in two failure domains if the ring has two.
 
 use crate::cluster::liveness::{group_name, is_full, rejects_chunks};
@@ -127,6 +127,8 @@ struct UnreliableOwners {
     stopped: BTreeSet<NodeId>,
     /// Running nodes that may lack something that belongs on them.
     incomplete: BTreeSet<NodeId>,
+    /// Other running nodes, some of whose copies are on handoff nodes.
+    handing_off: BTreeSet<NodeId>,
 }
 
 /// The risk to the chunks of one redundancy.
@@ -143,6 +145,7 @@ fn assess_chunks(survey: &Survey, ring: &Ring, absent: &[NodeId], risk: &mut Ris
     let mut owners = UnreliableOwners {
         stopped: BTreeSet::new(),
         incomplete: BTreeSet::new(),
+        handing_off: BTreeSet::new(),
     };
     let mut node_reasons = Vec::new();
     for node in ring.nodes() {
@@ -153,6 +156,8 @@ fn assess_chunks(survey: &Survey, ring: &Ring, absent: &[NodeId], risk: &mut Ris
         if let Some(fault) = copies_fault(survey, heartbeat, offline_for) {
             owners.incomplete.insert(*node);
             node_reasons.push(format!("node {node} {fault}"));
+        } else if has_misplaced_chunks(heartbeat) {
+            owners.handing_off.insert(*node);
         }
     }
     let mut reasons = Vec::new();
@@ -218,6 +223,7 @@ fn assess_replicas(
     let acknowledged = nodes_needed(survey, redundancy);
     let mut exposure = Exposure::default();
     let mut is_uncertain = false;
+    let mut may_be_misplaced = false;
     let mut fewest = copies;
     ring.for_each_range(copies, |share, owners| {
         let left = owners
@@ -228,7 +234,13 @@ fn assess_replicas(
             .filter(|node| !unreliable.incomplete.contains(*node));
         let left = left.count();
         let of_new_chunks = acknowledged.saturating_sub(owners.len() - left);
-        fewest = fewest.min(of_new_chunks).min(complete.count());
+        let other_stopped = unreliable.stopped.len() - (owners.len() - left);
+        let handing_off = owners
+            .iter()
+            .filter(|node| unreliable.handing_off.contains(*node));
+        let misplaced = handing_off.count().min(other_stopped);
+        may_be_misplaced |= share > 0.0 && left > 0 && left == misplaced;
+        fewest = fewest.min(of_new_chunks).min(complete.count() - misplaced);
         exposure.add(redundancy, share, left);
         is_uncertain |= share > 0.0 && left > 0 && of_new_chunks == 0;
     });
@@ -243,6 +255,11 @@ fn assess_replicas(
         reasons.push(format!(
             "recently written {chunks} may have no copy on a running node, because a write is \
              acknowledged at {acknowledged} of {copies} copies"
+        ));
+    }
+    if may_be_misplaced {
+        reasons.push(format!(
+            "misplaced {chunks} may have no copy on a running node"
         ));
     }
     ChunkRisk {
@@ -306,6 +323,7 @@ fn is_survived_domain(survey: &Survey, redundancy: Redundancy, stopped: &BTreeSe
     let mut unavailable = ring.nodes().to_vec();
     unavailable.retain(|node| stopped.contains(node) || view.is_down(*node));
     ring.failures_survived(redundancy).domains > 0
+        && !survey.live.values().any(has_misplaced_chunks)
         && widest_level(&view.domains, ring.nodes()).is_some_and(|level| {
             // A removed node is in no domain.
             view.domains.partition(level, &unavailable).first() == Some(&unavailable)
@@ -317,6 +335,10 @@ fn stores_chunks(survey: &Survey, node: NodeId) -> bool {
     let mut rings = survey.view.rings.iter();
     rings.any(|ring| ring.nodes().contains(&node))
         || survey.last_known(node).is_some_and(|it| it.chunks > 0)
+}
+
+fn has_misplaced_chunks(heartbeat: &NodeHeartbeat) -> bool {
+    heartbeat.repair.as_ref().is_some_and(|it| it.misplaced > 0)
 }
 
 fn has_unavailable_chunks(heartbeat: &NodeHeartbeat) -> bool {

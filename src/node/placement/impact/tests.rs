@@ -48,6 +48,7 @@ fn heartbeat(node: NodeId) -> NodeHeartbeat {
             node,
             wanted: 1_000,
             missing: 0,
+            misplaced: 0,
             lost: 0,
             excess: 0,
             copied: 0,
@@ -159,6 +160,16 @@ fn a_node_that_is_down_behind_or_short_of_copies_keeps_another_from_stopping() {
     let mut survey = healthy("a b c");
     survey.live.remove(&NodeId(3));
     assert!(says(&without(&survey, &[2]), "node 3 is down already"));
+}
+
+#[test]
+fn a_misplaced_copy_may_be_on_any_node_that_stops() {
+    let mut survey = healthy("a b c a b c");
+    let heartbeat = survey.live.get_mut(&NodeId(3)).unwrap();
+    heartbeat.repair.as_mut().unwrap().misplaced = 1;
+    assert!(without(&survey, &[1]).reasons.is_empty());
+    assert!(!says(&without(&survey, &[1, 4]), "misplaced"));
+    assert!(says(&without(&survey, &[1, 2, 4]), "misplaced"));
 }
 
 #[test]

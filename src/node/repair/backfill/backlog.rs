@@ -24,6 +24,8 @@ pub(super) enum Priority {
     Degraded(usize),
     /// The chunk has its full redundancy, but not on the right nodes.
     Misplaced,
+    /// A handoff node has the fragment in place of this node, so it does not count as missing.
+    HandedOff,
     /// Too few fragments were found, so the fetch will probably fail, and slowly.
     Unreadable,
 }
@@ -67,9 +69,10 @@ impl Backlog {
         self.batch.insert(fragment, (priority, len));
     }
 
-    /// Returns the number of fragments in the batch.
+    /// Returns the number of fragments in the batch that count as missing.
     pub fn count(&self) -> u64 {
-        self.batch.len() as u64
+        let priorities = self.batch.values().map(|(priority, _)| *priority);
+        priorities.filter(|it| *it != Priority::HandedOff).count() as u64
     }
 
     /// Returns whether the batch must be fetched before the scan continues.

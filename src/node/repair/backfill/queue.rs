@@ -28,9 +28,6 @@ const LOSS_CHECK_DELAY: Duration = Duration::from_millis(500);
 
 const SUSPECT_JITTER_MS: u64 = 2_000;
 
-/// Delay before a fetch that failed for lack of space is retried.
-const NO_SPACE_RETRY_DELAY: Duration = Duration::from_secs(60);
-
 /// Timeout for sending a repair hint.
 const HINT_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -47,14 +44,11 @@ impl Repair {
             }
             match self.fetch_queued_fragment(fragment).await {
                 Ok(()) => {}
-                // Retry later, when there may be space.
+                // A scan hands the fragment off, and fetches it once there is space.
                 Err(error) if error.code == Code::NoSpace => {
-                    if !self
-                        .chunks
-                        .repair_queue()
-                        .add(fragment, now + NO_SPACE_RETRY_DELAY)
-                    {
-                        // The queue is full. A scan will find the chunk.
+                    if self.storage.chunk_store().is_quarantined(fragment) {
+                        self.schedule_suspect_recheck(fragment);
+                    } else {
                         self.chunks.repair_queue().request_scan();
                     }
                 }

@@ -2,7 +2,7 @@
 //! have, and copies or rebuilds them in that order.
 //!
 //! A node restores only its own fragment of a chunk. So the fragment of an offline owner is rebuilt
-//! only if a node is spare, and otherwise causes no work.
+//! only if a node is spare, and otherwise causes no work. What it has no space for goes to `handoff`.
 
 use crate::chunk::fetch::Absence;
 use crate::chunk::survey::ChunkSurvey;
@@ -11,7 +11,7 @@ use crate::repair::backfill::scan::BackfillScan;
 use crate::repair::component::Repair;
 use crate::repair::gc::ReferenceSource;
 use crate::repair::topology::ScanTopology;
-use dfs_core::error::Result;
+use dfs_core::error::{Code, Result};
 use dfs_core::types::FragmentId;
 use dfs_proto::ChunkCheck;
 use futures::{StreamExt, stream};
@@ -73,6 +73,9 @@ impl Repair {
     }
 
     async fn add_to_backlog(&self, missing: &[(FragmentId, u32)], scan: &mut BackfillScan) {
+        if self.uses_handoff_nodes() {
+            return self.add_unless_handed_off(missing, scan).await;
+        }
         let view = self.cluster.view();
         let mut surveys = Vec::with_capacity(missing.len());
         for (fragment, len) in missing {
@@ -83,12 +86,9 @@ impl Repair {
                 candidates,
             ));
         }
-        // A full node fetches nothing, so it needs no order.
-        if self.storage.ensure_chunk_space().is_ok() {
-            self.chunks
-                .survey(&mut surveys, ChunkCheck::CountOnly)
-                .await;
-        }
+        self.chunks
+            .survey(&mut surveys, ChunkCheck::CountOnly)
+            .await;
         let now = self.env.clock.now();
         for ((fragment, len), survey) in missing.iter().zip(&surveys) {
             scan.backlog.add(*fragment, *len, Priority::of(survey), now);
@@ -144,7 +144,7 @@ impl Repair {
                 .backlog
                 .postpone(priority, fragments.len(), is_last_batch)
             {
-                scan.missing += fragments.len() as u64;
+                scan.record_postponed(priority, &fragments);
                 continue;
             }
             for part in fragments.chunks(FETCHES_PER_ROUND) {
@@ -174,13 +174,17 @@ impl Repair {
             })
             .buffer_unordered(FETCH_CONCURRENCY);
         let mut lost = Vec::new();
+        let mut rejected = Vec::new();
         while let Some((fragment, len, fetched)) = fetches.next().await {
             match fetched {
                 Ok(()) => {
                     scan.moved += 1;
                     scan.backlog.record_restored(priority);
-                    self.backfill.record_scan_fetch(fragment, len);
+                    let was_misplaced = priority == Priority::HandedOff;
+                    self.backfill
+                        .record_scan_fetch(fragment, len, was_misplaced);
                 }
+                Err((_, error)) if error.code == Code::NoSpace => rejected.push((fragment, len)),
                 Err((Absence::Lost, _)) => lost.push((fragment, len)),
                 Err((absence, error)) => {
                     scan.record_missing(fragment, len, absence);
@@ -188,6 +192,7 @@ impl Repair {
                 }
             }
         }
+        lost.extend(self.hand_off(rejected, priority, scan).await);
         // A chunk may have been collected while it waited in the backlog.
         let chunks = lost.iter().map(|(fragment, _)| fragment.chunk).collect();
         let referenced = self.query_references(chunks).await.unwrap_or_default();

@@ -2,7 +2,7 @@
 //! task.
 
 use crate::chunk::fetch::Absence;
-use crate::repair::backfill::backlog::Backlog;
+use crate::repair::backfill::backlog::{Backlog, Priority};
 use dfs_core::types::{ChunkId, FragmentId, GroupId, ShardTime};
 use dfs_proto::LOST_CHUNKS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +29,10 @@ const EXCESS_RESCAN_DELAY: Duration = Duration::from_secs(20);
 /// because the cluster is not green until a scan succeeds.
 const FAILED_SCAN_DELAY: Duration = Duration::from_millis(200);
 const FAILED_SCAN_DELAY_MAX: Duration = Duration::from_secs(15);
+/// A full node is told of every copy that it rejects. Between the scans that this causes, it pauses
+/// for this multiple of a scan's duration, at least this long, and at most as between routine scans.
+const FULL_PAUSE_FACTOR: u32 = 10;
+const FULL_PAUSE_MIN: Duration = Duration::from_secs(10);
 /// Up to this many chunks are counted exactly. More are estimated, to within about 1 %.
 const COUNTED_EXACTLY_MAX: usize = 65_536;
 /// Missing chunks that are remembered, to detect when they arrive.
@@ -45,6 +49,8 @@ pub(crate) struct BackfillScan {
     pub missing: u64,
     /// Missing chunks that are on an adopted disk, and wait for its verification.
     pub unverified: u64,
+    /// Wanted chunks that handoff nodes store in place of this node. They are not missing.
+    pub misplaced: DistinctChunks,
     /// Missing chunks of which all nodes together have too few intact fragments.
     pub lost: u64,
     /// Chunks that cannot be read without offline nodes. This node may have its own fragment.
@@ -61,7 +67,7 @@ pub(crate) struct BackfillScan {
     pub recently_used: u64,
     /// Copies that were fetched or deleted.
     pub moved: u64,
-    /// The first few missing chunks, with their lengths.
+    /// The first few missing or misplaced chunks, with their lengths.
     pub missing_sample: Vec<(FragmentId, u32)>,
     /// Missing fragments that have not been fetched yet.
     pub(super) backlog: Backlog,
@@ -148,6 +154,27 @@ impl BackfillScan {
     pub fn record_missing(&mut self, fragment: FragmentId, len: u32, absence: Absence) {
         self.missing += 1;
         self.record_absence(fragment, absence);
+        self.add_to_sample(fragment, len);
+    }
+
+    /// Records a fragment that a handoff node has in place of this node.
+    pub fn record_misplaced(&mut self, fragment: FragmentId, len: u32) {
+        self.misplaced.add(fragment.chunk);
+        self.add_to_sample(fragment, len);
+    }
+
+    /// Records fragments that are left to the next scan.
+    pub(super) fn record_postponed(&mut self, priority: Priority, fragments: &[(FragmentId, u32)]) {
+        if priority != Priority::HandedOff {
+            self.missing += fragments.len() as u64;
+            return;
+        }
+        for (fragment, len) in fragments {
+            self.record_misplaced(*fragment, *len);
+        }
+    }
+
+    fn add_to_sample(&mut self, fragment: FragmentId, len: u32) {
         if self.missing_sample.len() < MISSING_SAMPLE_MAX {
             self.missing_sample.push((fragment, len));
         }
@@ -173,7 +200,7 @@ impl BackfillScan {
         }
     }
 
-    /// Returns whether this node has every chunk that belongs here, except lost ones.
+    /// Returns whether this node has every chunk that belongs here, except lost and misplaced ones.
     pub fn is_clean(&self) -> bool {
         self.missing == self.lost
     }
@@ -229,6 +256,12 @@ impl ScanBackoff {
         let earliest = u128::from(time.0) + RESCAN_DELAY.as_millis();
         let delay = earliest.next_multiple_of(interval.as_millis()) - u128::from(time.0);
         (self.delay == SCAN_INTERVAL_MAX).then(|| Duration::from_millis(delay as u64))
+    }
+
+    /// Returns the shortest pause of a full node after a scan of this duration.
+    pub fn pause_while_full(took: Duration) -> Duration {
+        let pause = took.saturating_mul(FULL_PAUSE_FACTOR);
+        pause.clamp(FULL_PAUSE_MIN, SCAN_INTERVAL_MAX)
     }
 
     /// Returns the delay after a failed scan.
@@ -333,6 +366,17 @@ mod tests {
                 [16, 128, 600, 600]
             );
         }
+    }
+
+    #[test]
+    fn misplaced_chunks_leave_a_scan_clean_and_cause_no_early_rescan() {
+        let mut scan = BackfillScan::default();
+        let fragment = ChunkHash::of(b"a").into();
+        scan.record_misplaced(fragment, 9);
+        scan.record_postponed(Priority::HandedOff, &[(fragment, 9)]);
+        assert_eq!((scan.is_clean(), scan.misplaced.count()), (true, 1));
+        let delays = seconds(&mut ScanBackoff::default(), &scan, 4);
+        assert_eq!(delays, [2, 16, 128, 600]);
     }
 
     #[test]

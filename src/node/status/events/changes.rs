@@ -21,11 +21,12 @@ const TRANSIENT_CODES: [&str; 5] = [
     "rebalancing",
 ];
 /// The first check of each pair is also absent while the second holds, and is not cleared then.
-const HIDDEN_BY: [(&str, &str); 7] = [
+const HIDDEN_BY: [(&str, &str); 8] = [
     ("disk_filling", "disk_full"),
     ("no_leader", "no_quorum"),
     ("under_replicated", "data_unavailable"),
     ("under_replicated", "not_counted"),
+    ("misplaced", "not_counted"),
     ("data_lost", "data_unavailable"),
     ("data_lost", "not_counted"),
     ("data_unavailable", "not_counted"),

@@ -71,6 +71,7 @@ pub(super) fn cleared(code: &str, subject: &str, lasted_ms: i64) -> StatusChange
         "few_nodes" => "the cluster has enough nodes".into(),
         "few_replicas" => format!("{name} has all its replicas"),
         "under_replicated" => "repair has finished".into(),
+        "misplaced" => "no copies are misplaced any more".into(),
         "rebalancing" => format!("{name} has finished rebalancing"),
         "not_counted" => format!("{name} has counted its copies"),
         "data_unavailable" => "no chunks are waiting for an offline node any more".into(),

@@ -65,12 +65,14 @@ fn register_backfill(registry: &mut Registry, repair: &Repair) {
     let info = repair.backfill_info();
     let help = "Chunks that belong on this node and are missing";
     registry.gauge("dfs_chunks_missing", help, info.missing);
+    let help = "Chunks that belong on this node and that other nodes store in its place";
+    registry.gauge("dfs_chunks_misplaced", help, info.misplaced);
     let help = "Chunks that belong on this node and can be neither copied nor rebuilt";
     registry.gauge("dfs_chunks_lost", help, info.lost);
     let help = "Chunks on this node that belong elsewhere";
     registry.gauge("dfs_chunks_excess", help, info.excess);
-    let help = "Chunks copied to this node from other nodes";
+    let help = "Chunks copied to this node, or to another in its place";
     registry.counter("dfs_repair_copied_chunks", help, info.copied);
-    let help = "Size of the chunks copied to this node";
+    let help = "Size of the chunks copied to this node, or to another in its place";
     registry.counter("dfs_repair_copied_bytes", help, info.copied_bytes);
 }

@@ -27,6 +27,7 @@ pub(super) fn summarize(
     let ring = count_copies(facts, &available, without_node);
     let lost_files = check_lost(facts, ring.lost, checks);
     check_missing(facts, ring, checks);
+    check_misplaced(ring, checks);
     check_unplaced(facts, &unplaced, available.len(), checks);
     check_ring_membership(facts, checks);
     check_moves(facts, &available, checks);
@@ -76,6 +77,7 @@ fn count_copies(facts: &Facts<'_>, available: &BTreeSet<NodeId>, without_node: u
     let current = facts.current_heartbeats();
     for repair in current.filter_map(|(_, _, heartbeat)| heartbeat.repair.as_ref()) {
         ring.under_replicated += repair.missing.saturating_sub(repair.lost);
+        ring.misplaced += repair.misplaced;
         ring.moving += repair.excess;
         ring.lost += repair.lost;
     }
@@ -157,7 +159,8 @@ fn check_missing(facts: &Facts<'_>, ring: RingHealth, checks: &mut Vec<HealthChe
     if blocked > 0 {
         let blocked = Count(blocked, "copy of a chunk is", "copies of chunks are");
         let what = format!("{blocked} missing on nodes that take no new data");
-        let hint = "free space on those nodes, give them a working disk, or lower their weight";
+        let hint = "other nodes take them if any has space; if the number does not fall, free \
+                    space, or add a disk or a node";
         checks.push(warning("under_replicated", "", what, hint));
     }
     let missing = missing - blocked;
@@ -165,6 +168,16 @@ fn check_missing(facts: &Facts<'_>, ring: RingHealth, checks: &mut Vec<HealthChe
         let missing = Count(missing, "copy of a chunk is", "copies of chunks are");
         let what = format!("{missing} missing and being re-replicated");
         checks.push(warning("under_replicated", "", what, WAIT_HINT));
+    }
+}
+
+/// Reports copies that are safe, but not on their owners.
+fn check_misplaced(ring: RingHealth, checks: &mut Vec<HealthCheck>) {
+    if ring.misplaced > 0 {
+        let copies = Count(ring.misplaced, "copy of a chunk is", "copies of chunks are");
+        let what = format!("{copies} on other nodes for lack of space; no redundancy is lost");
+        let hint = "`dfs repair` names the owners; give them another disk, or lower their weight";
+        checks.push(warning("misplaced", "", what, hint));
     }
 }
 

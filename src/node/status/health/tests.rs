@@ -29,6 +29,7 @@ impl World {
                 node: NodeId(id),
                 wanted: 100,
                 missing: 0,
+                misplaced: 0,
                 lost: 0,
                 excess: 0,
                 copied: 0,
@@ -215,6 +216,20 @@ fn copies_that_a_full_node_lacks_are_not_being_replicated() {
     let check = checks.find(|it| it.code == "under_replicated").unwrap();
     let expected = "2 copies of chunks are missing on nodes that take no new data";
     assert_eq!(check.message, expected);
+}
+
+#[test]
+fn copies_on_handoff_nodes_are_misplaced_and_cost_no_tolerance() {
+    let mut world = World::new();
+    let tolerated = world.status().failures_tolerated;
+    world.repair(1).misplaced = 2;
+    assert_eq!(world.checks(), ["misplaced"]);
+    let status = world.status();
+    assert_eq!(
+        (status.ring.under_replicated, status.ring.misplaced),
+        (0, 2)
+    );
+    assert_eq!(status.failures_tolerated, tolerated);
 }
 
 #[test]

@@ -12,6 +12,7 @@ const CODES = [
   "corruption",
   "disk_failed",
   "under_replicated",
+  "misplaced",
   "rebalancing",
   "few_nodes",
   "few_replicas",
