@@ -109,8 +109,8 @@ mod writer;
 pub use disks::SimDisks;
 pub use disks::reserved_bytes;
 pub use disks::{
-    ChunkCheckReport, ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskMonitor,
-    DiskOwner, DiskPlan, DiskReport, DiskWriter, MonitoredDisk, Stall,
+    ChunkCheckReport, ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskChange, DiskLock,
+    DiskMonitor, DiskOwner, DiskPlan, DiskReport, DiskWriter, MonitoredDisk, Stall,
 };
 pub use hash::next_hash;
 pub use index::rows::ChunkUsage;

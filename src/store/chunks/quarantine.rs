@@ -4,7 +4,7 @@
 use dfs_core::types::{ChunkHash, FragmentId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// Maximum number of quarantined fragments; far more than a usable disk has.
@@ -38,6 +38,7 @@ pub(super) struct Quarantine {
     overflowed: AtomicBool,
     /// `None` unless the store was opened with unverified chunks.
     adoption: Mutex<Option<Adoption>>,
+    added: AtomicU64,
     /// Notified on every change.
     pub changed: Notify,
 }
@@ -46,6 +47,7 @@ impl Quarantine {
     pub fn add(&self, id: FragmentId) {
         let mut ids = self.ids.lock();
         if ids.len() < QUARANTINED_MAX && ids.insert(id) {
+            self.added.fetch_add(1, Ordering::Relaxed);
             self.changed.notify_one();
         } else if !ids.contains(&id) {
             self.overflowed.store(true, Ordering::Relaxed);
@@ -55,6 +57,11 @@ impl Quarantine {
     /// Returns true once a corrupt chunk has found no place here, and so still counts as intact.
     pub fn has_overflowed(&self) -> bool {
         self.overflowed.load(Ordering::Relaxed)
+    }
+
+    /// Returns how many fragments have entered the quarantine, including those that have left it.
+    pub fn added(&self) -> u64 {
+        self.added.load(Ordering::Relaxed)
     }
 
     pub fn contains(&self, id: &FragmentId) -> bool {

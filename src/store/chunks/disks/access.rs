@@ -4,7 +4,7 @@
 use dfs_core::error::Result;
 use dfs_env::{Disk, KvEngine};
 use futures::future::BoxFuture;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Operations in flight on one chunk disk. As many as the data directory has threads.
@@ -24,6 +24,11 @@ pub trait DiskAccess: Send + Sync + 'static {
     /// # Errors
     /// `locked` if another process holds the lock; I/O errors.
     fn lock<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<DiskLock>>;
+
+    /// Returns a directory's absolute path, without symbolic links. It need not exist.
+    fn resolve<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<PathBuf>> {
+        Box::pin(std::future::ready(Ok(dir.to_owned())))
+    }
 
     /// Checks a directory before its first use.
     ///

@@ -1,4 +1,4 @@
-//! Verifies the chunks of the disks that a node has adopted from its predecessor (invariant 6). Nothing
+//! Verifies the chunks of the disks that a node has adopted from its predecessor (invariant 7). Nothing
 //! is rewritten. A corrupt chunk is quarantined, and repair replaces it.
 
 use crate::chunks::disks::set::{ChunkDisks, Working};

@@ -2,8 +2,8 @@
 //! and removes second copies, such as those on an old disk that has returned. It keeps no progress,
 //! because each start finds what is left in the indexes.
 
-use crate::chunks::disks::disk::Setup;
-use crate::chunks::disks::files::{DiskList, LIST};
+use crate::chunks::disks::disk::{Setup, describe};
+use crate::chunks::disks::files::DiskList;
 use crate::chunks::disks::set::{ChunkDisks, Working};
 use crate::chunks::hash::{FIRST_HASH, next_page};
 use crate::chunks::store::ChunkStore;
@@ -38,7 +38,8 @@ impl ChunkDisks {
             }
             let passed = self.consolidate_all(throttle).await;
             let result = passed.and(self.detach_drained(setup).await);
-            if result.is_err() || self.working().iter().any(|(disk, _)| disk.is_draining) {
+            *self.drain_error.lock() = result.as_ref().err().map(describe);
+            if result.is_err() || self.working().iter().any(|(disk, _)| disk.is_draining()) {
                 self.needs_consolidation.store(true, Ordering::Release);
             }
             result
@@ -88,7 +89,7 @@ impl ChunkDisks {
             end = next_page(&page, PAGE_CHUNKS).or(end);
             for (id, _) in page {
                 let entry = is_misplaced.entry(id).and_modify(|is| *is = true);
-                entry.or_insert(disk.is_draining);
+                entry.or_insert(disk.is_draining());
             }
         }
         is_misplaced.retain(|id, is| *is && end.is_none_or(|end| id.chunk.hash < end));
@@ -99,7 +100,7 @@ impl ChunkDisks {
         let _moving = self.moves.lock(id).await;
         let mut holders = self.holders(id).await?;
         let mut kept = intact_copy(id, &holders).await;
-        if kept.is_none() && holders.iter().any(|(disk, _)| disk.is_draining) {
+        if kept.is_none() && holders.iter().any(|(disk, _)| disk.is_draining()) {
             self.copy_from_draining(id, &holders).await?;
             holders = self.holders(id).await?;
             kept = intact_copy(id, &holders).await;
@@ -122,8 +123,6 @@ impl ChunkDisks {
         let (disk, store) = kept;
         // Invariant 4: a running lookup may have asked that disk before it had the fragment.
         self.moves.wait_for_lookups().await;
-        // Invariant 3: the copy that is kept must not be drained later.
-        assert!(!disk.is_draining);
         // Otherwise a write could be acknowledged on a disk just before its copy is removed there.
         let target = self.direct_writes(id, || Some(disk.clone()));
         let is_target = (target.as_ref()).is_some_and(|target| Arc::ptr_eq(&target.disk, disk));
@@ -143,7 +142,7 @@ impl ChunkDisks {
     async fn copy_from_draining(&self, id: FragmentId, holders: &[Working]) -> Result<()> {
         let mut result = Ok(());
         for (disk, store) in holders {
-            if !disk.is_draining {
+            if !disk.is_draining() {
                 continue;
             }
             result = self.copy_from(id, store).await;
@@ -169,27 +168,42 @@ impl ChunkDisks {
     }
 
     async fn detach_drained(&self, setup: &Setup) -> Result<()> {
-        for (disk, store) in self.working() {
-            if !disk.is_draining || !store.list(FIRST_HASH, None, 1).await?.is_empty() {
+        for working in self.working() {
+            if !self.is_drained(&working).await? {
                 continue;
             }
-            let mut list = DiskList::read(&*setup.env.disk, &self.data).await?;
-            list.draining.retain(|dir| *dir != disk.dir);
-            LIST.write(&*setup.env.disk, &self.data, &list).await?;
+            let (disk, store) = &working;
             // The active pack is not compacted, and would keep its space.
             store.roll().await?;
             store.compact().await?;
-            self.detach(setup, &disk).await;
-            tracing::info!(disk = %disk.dir.display(), "a drained directory has no chunks left");
+            let _changing = self.changing.lock().await;
+            // The drain may have been cancelled meanwhile.
+            if self.is_drained(&working).await? && !disk.health.has_failed() {
+                self.update_list(setup, &disk.dir, DiskList::remove).await?;
+                self.detach(setup, disk).await;
+                tracing::info!(disk = %disk.dir.display(), "a drained directory has no chunks left");
+            }
         }
         Ok(())
+    }
+
+    /// Invariant 6. A write that began before the drain may still add a chunk, and no other can.
+    async fn is_drained(&self, (disk, store): &Working) -> Result<bool> {
+        let is_target = || {
+            let targets = self.targets.lock();
+            targets.values().any(|(other, _)| Arc::ptr_eq(other, disk))
+        };
+        if !disk.is_draining() || is_target() {
+            return Ok(false);
+        }
+        Ok(store.list(FIRST_HASH, None, 1).await?.is_empty())
     }
 }
 
 /// Returns the first of these disks that is not draining and whose copy passes a full verification.
 async fn intact_copy(id: FragmentId, holders: &[Working]) -> Option<Working> {
     for (disk, store) in holders {
-        if !disk.is_draining
+        if !disk.is_draining()
             && matches!(store.have(id).await, Ok(Some(_)))
             && store.verify(id).await.is_ok()
         {

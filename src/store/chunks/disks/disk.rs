@@ -3,9 +3,7 @@
 
 use crate::chunks::background::save::{mark_unverified, restore_unverified};
 use crate::chunks::disks::access::{DiskAccess, DiskLock};
-use crate::chunks::disks::files::{
-    DiskOwner, MARKER, MARKER_BYTES_MAX, Marker, PROBE, REPLACE, index_path,
-};
+use crate::chunks::disks::files::{DiskOwner, MARKER, MARKER_BYTES_MAX, Marker, PROBE, index_path};
 use crate::chunks::disks::stall::OpClass;
 use crate::chunks::disks::watched::{Health, WatchedDisk, is_disk_error};
 use crate::chunks::options::ChunkOptions;
@@ -17,11 +15,11 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
 use dfs_env::{Disk, Env, OpenMode, Space};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Space that new chunks leave free, so that packs can be compacted: two packs, but at most a
 /// twentieth of a small disk.
@@ -34,12 +32,15 @@ pub fn reserved_bytes(total: u64) -> u64 {
 }
 
 /// What all chunk disks of a node are opened with.
+#[derive(Clone)]
 pub(super) struct Setup {
     pub env: Env,
     pub data: PathBuf,
     pub access: Arc<dyn DiskAccess>,
     pub owner: DiskOwner,
     pub options: ChunkOptions,
+    /// The ids of the disks whose stores this process has opened.
+    pub opened: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 /// A locked directory.
@@ -82,13 +83,6 @@ impl LockedDir {
             }
             MARKER.write(&*self.disk, dir, &marker).await?;
         }
-        let replace = dir.join(REPLACE);
-        match self.disk.remove(&replace).await {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                return Err(Error::io("remove", &replace, &e));
-            }
-            _ => {}
-        }
         // An earlier process may have died before it synced the marker's name.
         let synced = self.disk.sync_dir(dir).await;
         synced.map_err(|e| Error::io("sync", dir, &e))?;
@@ -108,7 +102,9 @@ pub(super) struct ChunkDisk {
     /// `None` for the data directory, and for a disk that could not be opened.
     pub marker: Option<Marker>,
     /// The disk gets no new chunks, and its chunks are moved to the others.
-    pub is_draining: bool,
+    is_draining: AtomicBool,
+    /// It has failed because its marker is not there.
+    pub is_missing: AtomicBool,
     pub file_system: u64,
     pub health: Arc<Health>,
     /// While rebalancing fills the disk: the bytes that it lacks of its share. Otherwise 0.
@@ -116,11 +112,8 @@ pub(super) struct ChunkDisk {
     open: Mutex<Option<OpenDisk>>,
     /// The last measurement, less the chunks admitted since.
     space: Mutex<Option<Space>>,
-    /// Where a failed disk's replacement is looked for. Once that has hung too, it is not asked
-    /// again.
-    pub replacement: Mutex<Option<Arc<WatchedDisk>>>,
-    /// Why the declared replacement could not be used.
-    pub replacement_error: Mutex<Option<String>>,
+    /// The corrupt chunks that its store had found when it was closed.
+    corrupt_at_close: AtomicU64,
 }
 
 impl ChunkDisk {
@@ -128,14 +121,14 @@ impl ChunkDisk {
         ChunkDisk {
             dir: dir.to_owned(),
             marker: None,
-            is_draining,
+            is_draining: AtomicBool::new(is_draining),
+            is_missing: AtomicBool::new(false),
             file_system: 0,
             health: Health::new(),
             incoming_bytes: AtomicU64::new(0),
             open: Mutex::default(),
             space: Mutex::default(),
-            replacement: Mutex::default(),
-            replacement_error: Mutex::default(),
+            corrupt_at_close: AtomicU64::new(0),
         }
     }
 
@@ -180,6 +173,7 @@ impl ChunkDisk {
             disk: locked.disk,
             ..setup.env.clone()
         };
+        setup.opened.lock().insert(marker.id);
         let opened = ChunkStore::open_with(env, dir, index, options).await;
         if let Some(why) = health.failure() {
             // Recovery may have dropped the rows of everything that it could not read.
@@ -210,8 +204,26 @@ impl ChunkDisk {
         store.filter(|_| !self.health.has_failed())
     }
 
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::SeqCst)
+    }
+
+    pub fn set_draining(&self, is_draining: bool) {
+        self.is_draining.store(is_draining, Ordering::SeqCst);
+    }
+
+    /// Returns how many of its chunks were found corrupt since it was opened.
+    pub fn corrupt_chunks(&self) -> u64 {
+        match &*self.open.lock() {
+            Some(open) => open.store.core.quarantine.added(),
+            None => self.corrupt_at_close.load(Ordering::Relaxed),
+        }
+    }
+
     /// Closes the store and releases the lock.
     pub fn close(&self) {
+        let corrupt = self.corrupt_chunks();
+        self.corrupt_at_close.store(corrupt, Ordering::Relaxed);
         let was_open = self.open.lock().take().is_some();
         if was_open && self.health.has_failed() {
             self.log_failure();
@@ -227,8 +239,13 @@ impl ChunkDisk {
 
     /// Returns the size and free space of the disk's file system, if the disk takes new chunks.
     pub fn space(&self) -> Option<Space> {
+        self.measured_space().filter(|_| !self.is_draining())
+    }
+
+    /// Returns the size and free space of the disk's file system, unless the disk has failed.
+    pub fn measured_space(&self) -> Option<Space> {
         let space = *self.space.lock();
-        space.filter(|_| !self.is_draining && !self.health.has_failed())
+        space.filter(|_| !self.health.has_failed())
     }
 
     /// Returns the bytes that new chunks may still use.
@@ -266,6 +283,7 @@ impl ChunkDisk {
             Ok(found) if found == Some(marker) => return,
             Ok(_) => "its marker has changed; is another disk mounted there?".to_owned(),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                self.is_missing.store(true, Ordering::Relaxed);
                 "it was unmounted or erased".to_owned()
             }
             Err(e) if is_disk_error(&e) => e.to_string(),

@@ -9,8 +9,6 @@ use dfs_env::Disk;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// The file with which the operator declares a directory the replacement of a disk.
-pub(super) const REPLACE: &str = "replace";
 /// The file that is rewritten to check that a disk still syncs.
 pub(super) const PROBE: &str = "probe";
 /// The directory, in the data directory, with the index of each disk.
@@ -60,6 +58,8 @@ pub(super) struct DiskList {
     pub active: Vec<PathBuf>,
     /// Directories whose chunks are being moved to the others.
     pub draining: Vec<PathBuf>,
+    /// What `--chunks` has named when it was last given; empty if it never was.
+    pub named: Vec<PathBuf>,
 }
 
 impl Default for DiskList {
@@ -68,6 +68,7 @@ impl Default for DiskList {
             uses_data_dir: true,
             active: Vec::new(),
             draining: Vec::new(),
+            named: Vec::new(),
         }
     }
 }
@@ -86,6 +87,56 @@ impl DiskList {
                 .at(LIST.path(data).display())
                 .hint("mount all disks, delete this file, and name each disk with --chunks")),
         }
+    }
+
+    /// Returns the active directories for a start with these flags. Only a change of the flags has an
+    /// effect, so they undo no `dfs disk add` or `dfs disk drain`.
+    pub fn with_flags(&self, data: &Path, named: &[PathBuf]) -> DiskList {
+        let mut list = DiskList {
+            draining: Vec::new(),
+            ..self.clone()
+        };
+        if named.is_empty() {
+            return list;
+        }
+        let mut previous = std::mem::replace(&mut list.named, named.to_vec());
+        if previous.is_empty() {
+            previous.push(data.to_owned());
+        }
+        for dir in previous.iter().filter(|dir| !named.contains(dir)) {
+            list.remove(data, dir);
+        }
+        let is_new = |dir: &PathBuf| !previous.contains(dir);
+        // The flags may have dropped all disks but those that were drained.
+        let needs_all = !list.uses_data_dir && list.active.is_empty() && !named.iter().any(is_new);
+        for dir in named.iter().filter(|dir| needs_all || is_new(dir)) {
+            list.activate(data, dir);
+        }
+        list.active
+            .sort_by_key(|dir| named.iter().position(|other| other == dir));
+        list
+    }
+
+    /// Lets a directory, which may be the data directory `data`, receive new chunks.
+    pub fn activate(&mut self, data: &Path, dir: &Path) {
+        self.remove(data, dir);
+        if dir == data {
+            self.uses_data_dir = true;
+        } else {
+            self.active.push(dir.to_owned());
+        }
+    }
+
+    /// Marks a directory as draining. The data directory drains while it has chunks and is not in use.
+    pub fn drain(&mut self, data: &Path, dir: &Path) {
+        self.remove(data, dir);
+        self.draining.extend((dir != data).then(|| dir.to_owned()));
+    }
+
+    pub fn remove(&mut self, data: &Path, dir: &Path) {
+        self.uses_data_dir &= dir != data;
+        self.active.retain(|other| other != dir);
+        self.draining.retain(|other| other != dir);
     }
 
     /// Returns whether the directory is in the list, draining or not.

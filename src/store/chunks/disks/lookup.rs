@@ -45,7 +45,7 @@ impl ChunkDisks {
     {
         Box::pin(async move {
             let mut first_error = None;
-            let _lookup = self.has_chunk_dirs().then(|| self.moves.begin_lookup());
+            let _lookup = self.moves.begin_lookup();
             let mut lookups = FuturesUnordered::new();
             for (disk, store) in self.working() {
                 let lookup = ask(store);
@@ -99,7 +99,7 @@ impl ChunkDisks {
     {
         Box::pin(async move {
             let mut lookups = Vec::new();
-            let _lookup = self.has_chunk_dirs().then(|| self.moves.begin_lookup());
+            let _lookup = self.moves.begin_lookup();
             for (disk, store) in self.working() {
                 let lookup = ask(store);
                 lookups.push(async move { (lookup.await, disk) });

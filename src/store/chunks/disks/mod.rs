@@ -7,8 +7,10 @@
 //! - `rebalance`: gives each disk the share of the chunks that `balance` computes.
 //! - `adoption`: verifies the disks that the node has taken over from its predecessor.
 //! - `lookup`, `write`, `consolidate`: the operations on chunks. `hung`: the disks that hang.
-//! - `set`: `ChunkDisks`, its free space, and the check and replacement of its disks.
+//! - `change`: adds and drains disks while the node runs.
+//! - `set`: `ChunkDisks`, its free space, and the check of its disks.
 //! - `plan`: decides at startup which directory is which disk, and rejects bad ones.
+//!   `report`: what operators see of a disk.
 //! - `disk`: one disk and its store. `simulated`: `access` on a simulated host.
 //! - `watched` (timeouts and fencing), `files` (the formats), `access` (what the host provides).
 //! - `moves`: the locks of a chunk that moves between disks.
@@ -27,19 +29,21 @@
 //!
 //! # Invariants
 //! 1. A failed disk confirms, serves and stores nothing, and no further operation reaches it.
-//! 2. A known directory without a marker is initialized only if the operator has put the file
-//!    `replace` in it. Otherwise it may be the mount point of a disk that is not mounted.
+//! 2. A known directory without a marker is initialized only by [`ChunkDisks::add`]. It may be the
+//!    mount point of a disk that is not mounted.
 //! 3. A chunk may be on several disks. [`ChunkDisks::remove`] removes all its copies. Otherwise a
 //!    copy is removed only while an intact one is on another disk, to which all writes of the chunk
 //!    are directed.
 //! 4. A move removes the old copy only after all lookups that began before the new one have ended.
 //!    So no lookup misses a chunk that is being moved.
 //! 5. A removal waits for a move of its chunk, which would otherwise bring the chunk back.
-//! 6. A chunk of an adopted disk counts as absent until it is verified, also after a restart.
+//! 6. A draining disk leaves the set only if it is empty after the last write to it has ended.
+//! 7. A chunk of an adopted disk counts as absent until it is verified, also after a restart.
 
 mod access;
 mod adoption;
 mod balance;
+mod change;
 mod consolidate;
 mod disk;
 mod files;
@@ -48,6 +52,7 @@ mod lookup;
 mod moves;
 mod plan;
 mod rebalance;
+mod report;
 mod set;
 #[cfg(any(test, feature = "testing"))]
 mod simulated;
@@ -58,12 +63,14 @@ mod watched;
 mod write;
 
 pub use access::{DISK_OPERATIONS_MAX, DiskAccess, DiskLock};
+pub use change::DiskChange;
 pub use disk::reserved_bytes;
 pub use files::DiskOwner;
 pub use hung::MonitoredDisk;
 pub use lookup::ChunkCheckReport;
 pub use plan::DiskPlan;
-pub use set::{ChunkDisks, DiskReport};
+pub use report::DiskReport;
+pub use set::ChunkDisks;
 #[cfg(any(test, feature = "testing"))]
 pub use simulated::SimDisks;
 pub use stall::{DiskMonitor, Stall};

@@ -6,16 +6,15 @@
 //! | has this node's marker | used | used |
 //! | has the marker of this node's predecessor | adopted | adopted |
 //! | has another node's marker | rejected | rejected |
-//! | has no intact marker, but the file `replace` | initialized | initialized |
 //! | has no marker | failed | initialized if it is empty, otherwise rejected |
 //! | cannot be read or locked | failed | rejected |
 //!
-//! A directory of the list that is no longer named is drained if its disk is there, and otherwise
-//! dropped from the list.
+//! A directory that `--chunks` has stopped naming is drained if its disk is there, and otherwise
+//! dropped from the list. A disk that is gone after its drain has begun has failed: it is not drained.
 
 use crate::chunks::disks::access::DiskAccess;
 use crate::chunks::disks::disk::{LockedDir, describe, total_space};
-use crate::chunks::disks::files::{DiskList, DiskOwner, INDEX_DIR, MARKER, REPLACE};
+use crate::chunks::disks::files::{DiskList, DiskOwner, INDEX_DIR, MARKER};
 use crate::chunks::disks::watched::WatchedDisk;
 use crate::state_file::Contents;
 use dfs_core::error::{Code, Error, Result};
@@ -41,8 +40,10 @@ pub(super) enum DirContents {
     Own(u64),
     /// A disk of another node.
     Foreign(DiskOwner),
-    /// The file `replace`, and no intact marker; or a disk to adopt. Either gets a new marker.
-    Replacement,
+    /// A disk of the node's predecessor, which gets a new marker.
+    Adopted,
+    /// A chunk store whose marker is corrupt.
+    CorruptMarker(Error),
     /// Nothing, or the directory does not exist.
     Empty,
     /// Files, but no marker.
@@ -62,10 +63,14 @@ pub(super) async fn inspect(disk: &dyn Disk, dir: &Path, owner: Option<DiskOwner
         Ok(Contents::Intact(marker)) if Some(marker.owner) == owner => DirContents::Own(marker.id),
         Ok(Contents::Intact(marker)) => DirContents::Foreign(marker.owner),
         Ok(Contents::Unreadable(error)) | Err(error) => DirContents::Unreadable(error),
-        Ok(_) if names.iter().any(|name| name == Path::new(REPLACE)) => DirContents::Replacement,
-        Ok(Contents::Corrupt) => DirContents::Unreadable(
-            Error::failed("the marker is corrupt").at(MARKER.path(dir).display()),
-        ),
+        Ok(Contents::Corrupt) => {
+            let error = Error::failed("the marker is corrupt").at(MARKER.path(dir).display());
+            if names.iter().any(|name| name == Path::new("packs")) {
+                DirContents::CorruptMarker(error)
+            } else {
+                DirContents::Unreadable(error)
+            }
+        }
         Ok(Contents::Missing) if names.iter().all(is_ignored) => DirContents::Empty,
         Ok(Contents::Missing) => DirContents::Unmarked,
     }
@@ -75,6 +80,8 @@ pub(super) async fn inspect(disk: &dyn Disk, dir: &Path, owner: Option<DiskOwner
 pub(super) struct PlannedDisk {
     pub dir: PathBuf,
     pub is_draining: bool,
+    /// The directory has no marker.
+    pub is_unmarked: bool,
     /// The error says why the disk counts as failed.
     pub locked: Result<LockedDir, String>,
 }
@@ -91,7 +98,7 @@ pub struct DiskPlan {
 }
 
 impl DiskPlan {
-    /// Checks the `named` directories, or those of the previous start if none is named. All paths
+    /// Checks the directories of the stored list, as the `named` ones change it. All paths
     /// are absolute and free of symbolic links. `owner` is `None` on a node's first start.
     ///
     /// # Errors
@@ -119,14 +126,8 @@ impl DiskPlan {
     ) -> Result<DiskPlan> {
         ensure_separate(data, named)?;
         let before = DiskList::read(&*env.disk, data).await?;
-        let mut list = DiskList {
-            draining: Vec::new(),
-            ..before.clone()
-        };
-        if !named.is_empty() {
-            list.uses_data_dir = named.iter().any(|dir| dir == data);
-            list.active = named.iter().filter(|dir| *dir != data).cloned().collect();
-        }
+        let mut list = before.with_flags(data, named);
+        ensure_separate(data, &list.active)?;
         let known = before.active.iter().chain(&before.draining);
         let omitted = known.filter(|dir| !list.active.contains(dir));
         let dirs: Vec<PathBuf> = list.active.iter().chain(omitted).cloned().collect();
@@ -138,7 +139,9 @@ impl DiskPlan {
         for (dir, found) in dirs.into_iter().zip(found) {
             let is_draining = !list.active.contains(&dir);
             let is_new_id = matches!(&found, DirContents::Own(id) if !ids.contains_key(id));
-            if is_draining && !is_new_id {
+            let is_unmarked = matches!(found, DirContents::Empty | DirContents::Unmarked);
+            let is_absent = !matches!(found, DirContents::Own(_) | DirContents::Foreign(_));
+            if is_draining && !is_new_id && !(is_absent && before.draining.contains(&dir)) {
                 tracing::warn!(
                     disk = %dir.display(),
                     "removing a chunk directory that is no longer named and has no disk to drain"
@@ -155,10 +158,10 @@ impl DiskPlan {
                 access.ensure_mounted(&dir)?;
             }
             list.draining.extend(is_draining.then(|| dir.clone()));
-            accepted.push((dir, is_draining, id));
+            accepted.push((dir, is_draining, is_unmarked, id));
         }
         let mut disks = Vec::new();
-        for (dir, is_draining, id) in accepted {
+        for (dir, is_draining, is_unmarked, id) in accepted {
             let locked = match id {
                 Ok(id) => lock(&*access, &dir, id, before.contains(&dir)).await?,
                 Err(why) => Err(why),
@@ -166,6 +169,7 @@ impl DiskPlan {
             disks.push(PlannedDisk {
                 dir,
                 is_draining,
+                is_unmarked,
                 locked,
             });
         }
@@ -252,7 +256,7 @@ fn adopt(
             && *cluster.get_or_insert(other.cluster) == other.cluster
         {
             first.get_or_insert((dir.clone(), other.cluster));
-            *found = DirContents::Replacement;
+            *found = DirContents::Adopted;
         }
     }
     first
@@ -260,7 +264,7 @@ fn adopt(
 
 /// Checks that no directory is named twice or contains another, and that none collides with the
 /// contents of the data directory.
-fn ensure_separate(data: &Path, named: &[PathBuf]) -> Result<()> {
+pub(super) fn ensure_separate(data: &Path, named: &[PathBuf]) -> Result<()> {
     if named.len() > DISKS_MAX {
         let why = format!("too many chunk directories (at most {DISKS_MAX})");
         return Err(Error::usage(why).hint("run several nodes on this machine"));
@@ -281,7 +285,7 @@ fn ensure_separate(data: &Path, named: &[PathBuf]) -> Result<()> {
         } else {
             continue;
         };
-        let hint = "give --chunks one separate directory for each disk";
+        let hint = "use one separate directory for each disk";
         return Err(Error::usage(why).at(dir.display()).hint(hint));
     }
     Ok(())
@@ -298,16 +302,17 @@ fn classify(
     match found {
         DirContents::Own(id) => Ok(Ok(Some(id))),
         DirContents::Foreign(other) => Err(foreign_disk_error(dir, other, owner)),
-        DirContents::Replacement => Ok(Ok(None)),
         DirContents::Empty | DirContents::Unmarked if is_known => {
             Ok(Err("it is not mounted, or was erased".to_owned()))
         }
-        DirContents::Empty => Ok(Ok(None)),
+        DirContents::Empty | DirContents::Adopted => Ok(Ok(None)),
         DirContents::Unmarked => Err(Error::usage("a new chunk directory must be empty")
             .at(dir.display())
             .hint("give --chunks an empty directory, such as a new subdirectory of this one")),
-        DirContents::Unreadable(error) if is_known => Ok(Err(describe(&error))),
-        DirContents::Unreadable(error) => Err(unusable(error)),
+        DirContents::Unreadable(error) | DirContents::CorruptMarker(error) if is_known => {
+            Ok(Err(describe(&error)))
+        }
+        DirContents::Unreadable(error) | DirContents::CorruptMarker(error) => Err(unusable(error)),
     }
 }
 
@@ -338,11 +343,11 @@ fn unusable(error: Error) -> Error {
     error.hint(hint)
 }
 
-fn same_disk_error(dir: &Path, other: &Path) -> Error {
+pub(super) fn same_disk_error(dir: &Path, other: &Path) -> Error {
     let other = other.display();
     Error::usage(format!("this is the same disk as {other}, or a copy of it"))
         .at(dir.display())
-        .hint("give --chunks only one of them")
+        .hint("use only one of them")
 }
 
 pub(super) fn foreign_disk_error(dir: &Path, other: DiskOwner, own: Option<DiskOwner>) -> Error {

@@ -1,22 +1,25 @@
-//! `ChunkDisks`: which disks a node has, their state and free space, and their replacement.
+//! `ChunkDisks`: which disks a node has, and their state and free space.
 
-use crate::chunks::disks::disk::{ChunkDisk, LockedDir, Setup, describe, total_space};
-use crate::chunks::disks::files::{DiskOwner, INDEX_DIR, LIST, REPLACE, index_path};
+use crate::chunks::disks::disk::{ChunkDisk, Setup, describe, total_space};
+use crate::chunks::disks::files::{DiskOwner, INDEX_DIR, LIST, index_path};
 use crate::chunks::disks::moves::MoveLocks;
-use crate::chunks::disks::plan::{DirContents, DiskPlan, PlannedDisk, foreign_disk_error, inspect};
+use crate::chunks::disks::plan::{DiskPlan, PlannedDisk};
+use crate::chunks::disks::report::DiskReport;
 use crate::chunks::disks::stall::DiskMonitor;
-use crate::chunks::disks::watched::WatchedDisk;
+use crate::chunks::disks::watched::Health;
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::store::ChunkStore;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::FragmentId;
-use dfs_env::{Disk, Space};
+use dfs_core::limits::DISKS_MAX;
+use dfs_core::types::{DiskState, FragmentId};
+use dfs_env::Space;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::Notify;
 
 /// Every this many checks, a disk is also written to and synced.
 const CHECKS_PER_SYNC: u64 = 30;
@@ -29,25 +32,29 @@ pub(super) type Working = (Arc<ChunkDisk>, Arc<ChunkStore>);
 /// For each chunk that is being written: the disk that gets it, and the number of writers.
 pub(super) type Targets = Mutex<BTreeMap<FragmentId, (Arc<ChunkDisk>, usize)>>;
 
-struct Members {
-    disks: Vec<Arc<ChunkDisk>>,
-    /// Failed disks that were replaced.
-    replaced: u64,
+#[derive(Default)]
+pub(super) struct Members {
+    pub disks: Vec<Arc<ChunkDisk>>,
+    /// Failed disks that were replaced or forgotten.
+    pub replaced: u64,
+    /// The last [`DISKS_MAX`] disks that have left the set.
+    pub former: Vec<FormerDisk>,
 }
 
-/// The state of one directory that holds chunks.
-#[derive(Clone, Debug)]
-pub struct DiskReport {
-    pub dir: PathBuf,
-    pub has_failed: bool,
-    pub is_draining: bool,
-    pub is_full: bool,
-    /// While rebalancing fills the disk: the bytes that it lacks of its share. Otherwise 0.
-    pub incoming_bytes: u64,
-    /// Of its file system; `None` unless it is measured and takes new chunks.
-    pub space: Option<Space>,
-    /// For a failed or draining disk: what has happened, and what to do.
-    pub warning: Option<String>,
+/// A disk that was drained or forgotten since the node started.
+pub(super) struct FormerDisk {
+    /// The state is `Drained`, unless the disk had failed.
+    pub report: DiskReport,
+    pub id: Option<u64>,
+    /// Its store and each of its open files have a reference.
+    health: Weak<Health>,
+}
+
+impl FormerDisk {
+    /// Returns whether no file on the disk is open any more.
+    pub fn is_closed(&self) -> bool {
+        self.health.strong_count() == 0
+    }
 }
 
 /// All chunks of one node. See the module documentation for the invariants.
@@ -55,9 +62,17 @@ pub struct ChunkDisks {
     pub(super) data: PathBuf,
     data_store: Arc<ChunkStore>,
     pub(super) data_monitor: Arc<DiskMonitor>,
-    members: RwLock<Members>,
-    /// Not set if all chunks are in the data directory.
+    pub(super) members: RwLock<Members>,
+    /// Set by [`ChunkDisks::attach`].
     pub(super) setup: OnceLock<Setup>,
+    /// False until the node has a disk other than its data directory.
+    pub(super) has_chunk_dirs: AtomicBool,
+    /// Held while the stored list and the members change.
+    pub(super) changing: tokio::sync::Mutex<()>,
+    /// Notified when a disk was added or has begun to drain.
+    pub(super) changed: Notify,
+    /// Why the last pass has not moved all chunks.
+    pub(super) drain_error: Mutex<Option<String>>,
     pub(super) targets: Arc<Targets>,
     /// A chunk may be on a draining disk, or on several disks.
     pub(super) needs_consolidation: Arc<AtomicBool>,
@@ -83,8 +98,15 @@ impl ChunkDisks {
             data: data.to_owned(),
             data_store: store,
             data_monitor,
-            members: RwLock::new(Members { disks, replaced: 0 }),
+            members: RwLock::new(Members {
+                disks,
+                ..Members::default()
+            }),
             setup: OnceLock::new(),
+            has_chunk_dirs: AtomicBool::new(false),
+            changing: tokio::sync::Mutex::default(),
+            changed: Notify::new(),
+            drain_error: Mutex::default(),
             targets: Arc::default(),
             needs_consolidation: Arc::default(),
             moves: MoveLocks::new(),
@@ -106,6 +128,7 @@ impl ChunkDisks {
                 access: plan.access,
                 owner,
                 options: divide_open_files(&core.options, plan.disks.len()),
+                opened: Arc::default(),
             };
             let opening = plan.disks.into_iter().map(|disk| open(&setup, disk));
             let mut disks = join_all(opening).await;
@@ -114,29 +137,39 @@ impl ChunkDisks {
                 LIST.write(&*core.env.disk, &self.data, &plan.list).await?;
             }
             remove_unused_indexes(&setup, &disks).await;
-            if disks.is_empty() {
-                return Ok(());
-            }
-            if plan.list.uses_data_dir || self.data_store.totals().0 > 0 {
-                let store = self.data_store.clone();
-                let is_draining = !plan.list.uses_data_dir;
-                let mut own = ChunkDisk::in_data_dir(&self.data, store, is_draining);
-                own.file_system = setup.access.file_system(&self.data);
-                disks.push(Arc::new(own));
+            let has_chunk_dirs = !disks.is_empty();
+            let uses_data_dir = plan.list.uses_data_dir || !has_chunk_dirs;
+            if uses_data_dir || self.data_store.totals().0 > 0 {
+                disks.push(self.data_disk(&setup, !uses_data_dir));
             }
             self.members.write().disks = disks;
             // Set only here, and this is called once.
             let _ = self.setup.set(setup);
-            self.needs_consolidation.store(true, Ordering::Release);
+            self.has_chunk_dirs.store(has_chunk_dirs, Ordering::SeqCst);
+            self.needs_consolidation
+                .store(has_chunk_dirs, Ordering::Release);
             self.check().await;
             Ok(())
         })
     }
 
-    /// Returns whether the node has chunk directories other than its data directory. Only then do
+    /// Returns what the disks are opened with, once [`ChunkDisks::attach`] has set it.
+    pub(super) fn attached(&self) -> Result<&Setup> {
+        let starting = || Error::unavailable("this node is still starting");
+        self.setup.get().ok_or_else(starting)
+    }
+
+    /// Returns the data directory as a disk.
+    pub(super) fn data_disk(&self, setup: &Setup, is_draining: bool) -> Arc<ChunkDisk> {
+        let mut disk = ChunkDisk::in_data_dir(&self.data, self.data_store.clone(), is_draining);
+        disk.file_system = setup.access.file_system(&self.data);
+        Arc::new(disk)
+    }
+
+    /// Returns whether the node has had chunk directories other than its data directory. Only then do
     /// [`ChunkDisks::check`] and [`ChunkDisks::consolidate`] have anything to do.
     pub fn has_chunk_dirs(&self) -> bool {
-        self.setup.get().is_some()
+        self.has_chunk_dirs.load(Ordering::SeqCst)
     }
 
     /// Returns the directories of all disks, failed ones included.
@@ -160,15 +193,29 @@ impl ChunkDisks {
         members.disks.iter().filter_map(with_store).collect()
     }
 
-    /// Closes a drained disk and takes it out of the set.
-    pub(super) async fn detach(&self, setup: &Setup, drained: &Arc<ChunkDisk>) {
+    /// Closes a drained or failed disk and takes it out of the set. The caller holds `changing`.
+    pub(super) async fn detach(&self, setup: &Setup, leaving: &Arc<ChunkDisk>) {
+        let mut report = self.report(leaving);
+        if !report.state.has_failed() {
+            report.state = DiskState::Drained;
+            report.reason = None;
+            report.space = None;
+        }
+        leaving.close();
         {
             let mut members = self.members.write();
-            members.disks.retain(|disk| !Arc::ptr_eq(disk, drained));
-            // Keep `changes` from decreasing if the disk has just failed.
-            members.replaced += u64::from(drained.health.has_failed());
+            members.disks.retain(|disk| !Arc::ptr_eq(disk, leaving));
+            // Keep `changes` from decreasing.
+            members.replaced += u64::from(leaving.health.has_failed());
+            if members.former.len() >= DISKS_MAX {
+                members.former.remove(0);
+            }
+            members.former.push(FormerDisk {
+                report,
+                id: leaving.marker.map(|marker| marker.id),
+                health: Arc::downgrade(&leaving.health),
+            });
         }
-        drained.close();
         remove_unused_indexes(setup, &self.disks()).await;
     }
 
@@ -210,7 +257,7 @@ impl ChunkDisks {
     /// `no_space` if all disks are full or have failed.
     pub fn ensure_writable(&self) -> Result<()> {
         let has_space = |disk: &Arc<ChunkDisk>| disk.free_bytes() > 0;
-        match self.setup.get() {
+        match self.setup.get().filter(|_| self.has_chunk_dirs()) {
             Some(setup) if !self.disks().iter().any(has_space) => Err(self.no_space(setup)),
             _ => Ok(()),
         }
@@ -220,7 +267,7 @@ impl ChunkDisks {
     /// like a full one: other nodes take its copies.
     pub(super) fn no_space(&self, setup: &Setup) -> Error {
         let node = setup.owner.node;
-        if self.working().iter().all(|(disk, _)| disk.is_draining) {
+        if self.working().iter().all(|(disk, _)| disk.is_draining()) {
             let why = format!("node {node} has no working chunk disk");
             return Error::new(Code::NoSpace, why).hint("`dfs status` names the failed disks");
         }
@@ -231,112 +278,59 @@ impl ChunkDisks {
     /// Describes the failed and the draining disks, each with what to do.
     #[cfg(test)]
     pub fn warnings(&self) -> Vec<String> {
+        let node = dfs_core::types::NodeId(1);
         let reports = self.reports().into_iter();
-        reports.filter_map(|report| report.warning).collect()
+        reports.filter_map(|report| report.warning(node)).collect()
     }
 
-    /// Returns the state of each directory that holds chunks.
+    /// Returns the state of each directory that holds chunks or should, and of those that were
+    /// drained. One that still has an open file counts as draining.
     pub fn reports(&self) -> Vec<DiskReport> {
-        let describe = |disk: &Arc<ChunkDisk>| {
-            let dir = disk.dir.display();
-            let Some(why) = disk.health.failure() else {
-                let left = disk.store().filter(|_| disk.is_draining)?.totals().0;
-                return Some(format!(
-                    "{left} chunks are moving from {dir} to its other disks, because --chunks does \
-                     not name that directory; keep it mounted"
-                ));
-            };
-            let remedy = match (&*disk.replacement_error.lock(), disk.is_draining) {
-                (Some(error), _) => format!("its replacement cannot be used ({error})"),
-                (None, true) => "restart the node to remove it".to_owned(),
-                (None, false) => format!(
-                    "mount or repair it and restart the node, or mount a new disk there and run \
-                     `touch {dir}/{REPLACE}`, or restart with only the other disks in --chunks"
-                ),
-            };
-            Some(format!("disk {dir} has failed ({why}); {remedy}"))
-        };
-        let report = |disk: &Arc<ChunkDisk>| DiskReport {
-            dir: disk.dir.clone(),
-            has_failed: disk.health.has_failed(),
-            is_draining: disk.is_draining,
-            is_full: disk.space().is_some() && disk.free_bytes() == 0,
-            incoming_bytes: disk.incoming_bytes.load(Ordering::Relaxed),
-            space: disk.space(),
-            warning: describe(disk),
-        };
-        self.disks().iter().map(report).collect()
+        let members = self.members.read();
+        let mut reports = Vec::from_iter(members.disks.iter().map(|disk| self.report(disk)));
+        for former in &members.former {
+            let mut report = former.report.clone();
+            if report.state == DiskState::Drained {
+                if !former.is_closed() {
+                    report.state = DiskState::Draining;
+                    report.stored = None;
+                }
+                reports.push(report);
+            }
+        }
+        reports
     }
 
-    /// Measures and checks every disk, closes those that have failed, and opens their replacements.
-    /// Call it about once a second.
+    fn report(&self, disk: &ChunkDisk) -> DiskReport {
+        let monitor = if disk.dir == self.data {
+            &self.data_monitor
+        } else {
+            &disk.health.monitor
+        };
+        DiskReport::of(disk, monitor, self.drain_error.lock().as_deref())
+    }
+
+    /// Returns the monitor of the data directory's disk.
+    pub fn data_monitor(&self) -> &DiskMonitor {
+        &self.data_monitor
+    }
+
+    /// Measures and checks every disk, and closes those that have failed. Call it about once a second.
     pub fn check(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let Some(setup) = self.setup.get() else {
+            if !self.has_chunk_dirs() {
                 return;
-            };
+            }
             let syncs =
                 (self.checks.fetch_add(1, Ordering::Relaxed)).is_multiple_of(CHECKS_PER_SYNC);
             let checks = self.disks().into_iter().map(|disk| async move {
                 disk.check(syncs).await;
-                if !disk.health.has_failed() {
-                    return;
+                if disk.health.has_failed() {
+                    disk.close();
                 }
-                disk.close();
-                let result = self.replace_if_declared(setup, &disk).await;
-                *disk.replacement_error.lock() = result.err().map(|error| describe(&error));
             });
             join_all(checks).await;
         })
-    }
-
-    /// Replaces a failed disk if the operator has put the file `replace` in its directory.
-    async fn replace_if_declared(&self, setup: &Setup, failed: &Arc<ChunkDisk>) -> Result<()> {
-        let dir = &failed.dir;
-        let access = &*setup.access;
-        let new_disk = || WatchedDisk::new(access.disk(dir));
-        let disk = Arc::clone(failed.replacement.lock().get_or_insert_with(new_disk));
-        // An error is expected while the failed disk is still mounted.
-        let is_declared = || async { disk.exists(&dir.join(REPLACE)).await.unwrap_or(false) };
-        if failed.is_draining || !is_declared().await {
-            if disk.health.has_failed() {
-                let why = "the directory hung, so the node no longer looks there; mount a new disk, \
-                           create the file `replace` on it and restart the node";
-                return Err(Error::failed(why));
-            }
-            return Ok(());
-        }
-        match inspect(&*disk, dir, Some(setup.owner)).await {
-            DirContents::Replacement => {}
-            DirContents::Empty | DirContents::Unmarked => return Ok(()),
-            DirContents::Own(_) => {
-                let why = "it was in use before; erase it, or restart the node to use its chunks";
-                return Err(Error::failed(why));
-            }
-            DirContents::Foreign(other) => {
-                return Err(foreign_disk_error(dir, other, Some(setup.owner)));
-            }
-            DirContents::Unreadable(error) => return Err(error),
-        }
-        let locked = LockedDir::lock(access, dir, None).await?;
-        let new = Arc::new(match ChunkDisk::open(setup, dir, false, locked).await {
-            Ok(new) => new,
-            // The next check tries again. Counting each attempt as a change would restart the
-            // backfill scan every second.
-            Err(error) if is_declared().await => return Err(error),
-            Err(error) => ChunkDisk::failed(dir, false, describe(&error)),
-        });
-        new.check(true).await;
-        {
-            let mut members = self.members.write();
-            members.disks.retain(|disk| !Arc::ptr_eq(disk, failed));
-            members.disks.push(new);
-            members.replaced += 1;
-        }
-        tracing::info!(disk = %dir.display(), "replaced a chunk disk");
-        self.needs_consolidation.store(true, Ordering::Release);
-        remove_unused_indexes(setup, &self.disks()).await;
-        Ok(())
     }
 }
 
@@ -344,6 +338,7 @@ impl ChunkDisks {
 async fn open(setup: &Setup, planned: PlannedDisk) -> Arc<ChunkDisk> {
     let dir = &planned.dir;
     let is_draining = planned.is_draining;
+    let is_missing = planned.is_unmarked && planned.locked.is_err();
     let opened = match planned.locked {
         Ok(locked) => {
             let opened = ChunkDisk::open(setup, dir, is_draining, locked).await;
@@ -351,11 +346,13 @@ async fn open(setup: &Setup, planned: PlannedDisk) -> Arc<ChunkDisk> {
         }
         Err(why) => Err(why),
     };
-    Arc::new(opened.unwrap_or_else(|why| ChunkDisk::failed(dir, is_draining, why)))
+    let disk = opened.unwrap_or_else(|why| ChunkDisk::failed(dir, is_draining, why));
+    disk.is_missing.store(is_missing, Ordering::Relaxed);
+    Arc::new(disk)
 }
 
 /// Returns the options for each of this many disks.
-fn divide_open_files(options: &ChunkOptions, disks: usize) -> ChunkOptions {
+pub(super) fn divide_open_files(options: &ChunkOptions, disks: usize) -> ChunkOptions {
     let share = |all: usize| (all / disks.max(1)).max(all.min(OPEN_FILES_MIN));
     ChunkOptions {
         large_writers_max: share(options.large_writers_max),
@@ -367,7 +364,7 @@ fn divide_open_files(options: &ChunkOptions, disks: usize) -> ChunkOptions {
 
 /// Deletes the indexes of disks that the node no longer has. While a disk has failed all are kept,
 /// because its id may be unknown and its index saves a scan when it returns.
-async fn remove_unused_indexes(setup: &Setup, disks: &[Arc<ChunkDisk>]) {
+pub(super) async fn remove_unused_indexes(setup: &Setup, disks: &[Arc<ChunkDisk>]) {
     if disks.iter().any(|disk| disk.health.has_failed()) {
         return;
     }

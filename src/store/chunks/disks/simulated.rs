@@ -2,10 +2,9 @@
 //! tests and the simulation.
 
 use crate::chunks::disks::access::{DiskAccess, DiskLock};
-use crate::chunks::disks::files::REPLACE;
 use dfs_core::error::Result;
 use dfs_env::sim::{SimDisk, SimHandles};
-use dfs_env::{Disk, KvEngine, KvOp, OpenMode};
+use dfs_env::{Disk, KvEngine, KvOp};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -30,25 +29,27 @@ impl SimDisks {
         self
     }
 
-    /// Durably deletes all files below a directory, as if its disk were gone. Clear the injected
-    /// faults first: files that cannot be removed stay.
+    /// Durably empties a directory, as if its disk were gone. Clear the injected faults first: files
+    /// that cannot be removed stay.
     pub async fn erase(disk: &SimDisk, dir: impl AsRef<Path>) {
+        let dir = dir.as_ref();
         let mut parents = BTreeSet::new();
         for (path, _) in disk.files() {
-            if path.starts_with(dir.as_ref()) && disk.remove(&path).await.is_ok() {
+            if path.starts_with(dir) && disk.remove(&path).await.is_ok() {
                 parents.extend(path.parent().map(Path::to_owned));
             }
         }
         for parent in parents {
             let _ = disk.sync_dir(&parent).await;
         }
-    }
-
-    /// Declares a directory the replacement of a failed disk. Does nothing if a fault is injected.
-    pub async fn mark_replacement(disk: &SimDisk, dir: impl AsRef<Path>) {
-        let dir = dir.as_ref();
-        let _ = disk.create_dir(dir).await;
-        let _ = disk.open(&dir.join(REPLACE), OpenMode::CreateNew).await;
+        if disk.files().iter().any(|(path, _)| path.starts_with(dir)) {
+            return;
+        }
+        // A directory cannot be removed, so the empty ones are moved away.
+        for name in disk.list(dir).await.unwrap_or_default() {
+            let away = PathBuf::from(format!("/erased-{}", disk.mutations()));
+            let _ = disk.rename(&dir.join(name), &away).await;
+        }
         let _ = disk.sync_dir(dir).await;
     }
 }

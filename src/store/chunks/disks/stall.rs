@@ -43,6 +43,7 @@ pub struct DiskMonitor {
     counters: [Counters; 3],
     history: Mutex<History>,
     hung: watch::Sender<bool>,
+    io_errors: AtomicU64,
 }
 
 #[derive(Default)]
@@ -76,6 +77,19 @@ impl Drop for InFlight<'_> {
 }
 
 impl DiskMonitor {
+    /// Counts an error if it comes from the device or from a damaged file system.
+    pub(super) fn record_error(&self, error: &std::io::Error) {
+        use libc::{EBADMSG, EIO, ENODEV, ENXIO, EROFS, EUCLEAN};
+        if let Some(EIO | ENXIO | ENODEV | EROFS | EBADMSG | EUCLEAN) = error.raw_os_error() {
+            self.io_errors.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the number of operations that have ended with such an error.
+    pub fn io_errors(&self) -> u64 {
+        self.io_errors.load(Ordering::Relaxed)
+    }
+
     pub(super) fn start(&self, class: OpClass) -> InFlight<'_> {
         let counters = &self.counters[class as usize];
         counters.in_flight.fetch_add(1, Ordering::Relaxed);

@@ -1,6 +1,7 @@
 //! Tests of a node's chunk disks, each on a simulated disk of its own.
 
 mod adoption;
+mod changes;
 mod rebalancing;
 
 use crate::chunks::disks::files::{DiskList, DiskOwner, LIST, MARKER, Marker};
@@ -330,62 +331,6 @@ async fn an_unmounted_disk_is_not_initialized_and_can_return() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_is_replaced_while_the_node_runs_or_is_stopped() {
-    for is_running in [true, false] {
-        let mut host = Host::new();
-        let mut set = host.start(&["/a", "/b"]).await;
-        put_all(&set, 40).await;
-        SimDisks::erase(&host.disks["/b"], "/b").await;
-        set.check().await;
-        set.check().await;
-        assert_warns(&set, "`touch /b/replace`");
-        SimDisks::mark_replacement(&host.disks["/b"], "/b").await;
-        if is_running {
-            set.check().await;
-            assert_eq!(set.changes(), 2);
-        } else {
-            set = host.start(&[]).await;
-        }
-        assert_eq!((set.warnings(), count_on(&set, "/b")), (vec![], 0));
-        put_all(&set, 40).await;
-        assert!(count_on(&set, "/b") > 0);
-        let set = host.start(&[]).await;
-        assert_eq!(stored(&set, 40).await, 40);
-        assert_eq!(host.disks["/b"].contents(Path::new("/b/replace")), None);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_replacement_that_cannot_be_written_is_reported_and_changes_nothing() {
-    let mut host = Host::new();
-    let set = host.start(&["/a", "/b"]).await;
-    SimDisks::erase(&host.disks["/b"], "/b").await;
-    set.check().await;
-    SimDisks::mark_replacement(&host.disks["/b"], "/b").await;
-    host.fail_all("/b", OpKind::Rename);
-    for _ in 0..3 {
-        set.check().await;
-        assert_eq!(set.changes(), 1);
-        assert_warns(&set, "its replacement cannot be used");
-    }
-    host.disks["/b"].clear_faults();
-    set.check().await;
-    assert_eq!((set.changes(), set.warnings()), (2, vec![]));
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_warning_asks_for_a_restart_once_the_search_for_a_replacement_has_hung() {
-    let mut host = Host::new();
-    let set = host.start(&["/a"]).await;
-    SimDisks::erase(&host.disks["/a"], "/a").await;
-    set.check().await;
-    let searched = set.disks()[0].replacement.lock().clone().unwrap();
-    searched.health.fail("it did not respond".to_owned());
-    set.check().await;
-    assert_warns(&set, "no longer looks there");
-}
-
-#[tokio::test(start_paused = true)]
 async fn an_old_disk_that_returns_leaves_one_intact_copy_of_each_chunk() {
     let mut host = Host::new();
     put_all(&*host.start(&["/a", "/b"]).await, 40).await;
@@ -536,6 +481,7 @@ async fn the_files_keep_their_format() {
         uses_data_dir: false,
         active: vec!["/a".into()],
         draining: vec!["/b".into()],
+        named: vec!["/c".into()],
     };
     MARKER.write(&disk, dir, &marker).await.unwrap();
     LIST.write(&disk, dir, &list).await.unwrap();
@@ -545,7 +491,7 @@ async fn the_files_keep_their_format() {
     };
     let expected = [&b"dfs-disk\x02"[..], &[1; 16], b"\x01\xac\x02"].concat();
     assert_eq!(without_checksum("/d/disk"), expected);
-    let expected = b"dfs-dsks\x02\x00\x01\x02/a\x01\x02/b";
+    let expected = b"dfs-dsks\x02\x00\x01\x02/a\x01\x02/b\x01\x02/c";
     assert_eq!(without_checksum("/d/disks"), expected);
     MARKER.assert_detects_corruption(marker);
     LIST.assert_detects_corruption(list);

@@ -77,7 +77,7 @@ impl Health {
                 start().await
             };
             operation.complete();
-            result
+            result.inspect_err(|error| self.monitor.record_error(error))
         })
     }
 

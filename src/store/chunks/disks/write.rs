@@ -43,8 +43,7 @@ impl Drop for Target {
 pub struct DiskWriter {
     writer: ChunkWriter,
     data_monitor: Arc<DiskMonitor>,
-    /// `None` if all chunks are in the data directory.
-    target: Option<Target>,
+    target: Target,
     /// The flag to set after the write, if another disk has a copy.
     pub(super) needs_consolidation: Option<Arc<AtomicBool>>,
 }
@@ -61,8 +60,8 @@ impl DiskWriter {
     /// Also `unavailable` if the disk has failed or hangs; another attempt goes to another disk.
     pub async fn write(&mut self, bytes: Bytes) -> Result<()> {
         let writing = pin!(self.writer.write(bytes));
-        let written = unless_hung(&self.data_monitor, self.target.as_ref(), writing).await;
-        unless_failed(self.target.as_ref(), written)
+        let written = unless_hung(&self.data_monitor, &self.target, writing).await;
+        unless_failed(&self.target, written)
     }
 
     /// See [`ChunkWriter::release_budget`].
@@ -82,11 +81,11 @@ impl DiskWriter {
     pub fn finish_with(self, trailer: Option<FragmentTrailer>) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             let finishing = pin!(self.writer.finish_with(trailer));
-            let finished = unless_hung(&self.data_monitor, self.target.as_ref(), finishing).await;
+            let finished = unless_hung(&self.data_monitor, &self.target, finishing).await;
             if let Some(flag) = &self.needs_consolidation {
                 flag.store(true, Ordering::Release);
             }
-            unless_failed(self.target.as_ref(), finished)
+            unless_failed(&self.target, finished)
         })
     }
 }
@@ -94,21 +93,16 @@ impl DiskWriter {
 /// Waits for a step of a write, unless its disk or that of its index hangs.
 async fn unless_hung<T>(
     data: &DiskMonitor,
-    target: Option<&Target>,
+    target: &Target,
     step: Pin<&mut impl Future<Output = Result<T>>>,
 ) -> Result<T> {
     let step = pin!(data.unless_hung(step));
-    match target {
-        Some(target) => target.disk.health.monitor.unless_hung(step).await,
-        None => step.await,
-    }
+    target.disk.health.monitor.unless_hung(step).await
 }
 
 /// Returns the result of a write, or an error if its disk has failed (invariant 1).
-fn unless_failed(target: Option<&Target>, result: Result<()>) -> Result<()> {
-    let Some(Target { disk, .. }) = target else {
-        return result;
-    };
+fn unless_failed(target: &Target, result: Result<()>) -> Result<()> {
+    let disk = &target.disk;
     match (disk.health.failure(), result) {
         (Some(why), _) => {
             let why = format!("disk {} has failed ({why})", disk.dir.display());
@@ -138,15 +132,21 @@ impl ChunkDisks {
         Box::pin(async move {
             self.ensure_responsive()?;
             let data_monitor = self.data_monitor.clone();
-            let Some(setup) = self.setup.get() else {
-                let opening = pin!(self.data_store().begin(id, chunk_len, compression));
+            // Even the only disk is a target, because it may be drained before the write ends.
+            let only_disk = || self.disks().into_iter().find(|disk| !disk.is_draining());
+            if !self.has_chunk_dirs()
+                && let Some(target) = self.direct_writes(id, only_disk)
+                && let Some(store) = target.disk.store()
+            {
+                let opening = pin!(store.begin(id, chunk_len, compression));
+                let writer = data_monitor.unless_hung(opening).await?;
                 return Ok(DiskWriter {
-                    writer: data_monitor.unless_hung(opening).await?,
+                    writer,
                     data_monitor,
-                    target: None,
+                    target,
                     needs_consolidation: None,
                 });
-            };
+            }
             let len =
                 u32::try_from(chunk_len).map_or(chunk_len, |len| fragment_len(id, len).into());
             let holders = self.holders(id).await?;
@@ -159,7 +159,7 @@ impl ChunkDisks {
                     continue;
                 };
                 let opening = pin!(store.begin(id, chunk_len, compression));
-                let opened = unless_hung(&data_monitor, Some(&target), opening).await;
+                let opened = unless_hung(&data_monitor, &target, opening).await;
                 match opened {
                     Ok(writer) => {
                         target.disk.charge(len);
@@ -168,7 +168,7 @@ impl ChunkDisks {
                         return Ok(DiskWriter {
                             writer,
                             data_monitor,
-                            target: Some(target),
+                            target,
                             needs_consolidation: duplicates
                                 .then(|| self.needs_consolidation.clone()),
                         });
@@ -182,7 +182,7 @@ impl ChunkDisks {
                     Err(error) => return Err(error),
                 }
             }
-            Err(self.no_space(setup))
+            Err(self.no_space(self.attached()?))
         })
     }
 
