@@ -4,13 +4,14 @@
 use crate::local::Local;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
+use dfs_core::types::DiskState;
 use dfs_env::worker::{Errors, Worker};
 use dfs_env::{Env, Space};
-use dfs_proto::{RedundancyUsage, StoredChunks};
+use dfs_proto::{DiskStatus, RedundancyUsage, StoredChunks};
 use dfs_shard::schema::keys;
 use dfs_shard::state::subtree::next_keys;
 use dfs_store::KeyspaceRead;
-use dfs_store::chunks::ChunkDisks;
+use dfs_store::chunks::{ChunkDisks, DiskReport};
 use dfs_store::meta::{MetaStore, ReadView};
 use dfs_store::reserve::{LOW_SPACE_BYTES, Reserve, SCARCE_SPACE_BYTES};
 use dfs_store::wal::Wal;
@@ -199,6 +200,45 @@ impl Storage {
         })
     }
 
+    /// Returns the data directory, and then the other disks in the order of their paths.
+    pub(crate) fn disks(&self) -> Vec<DiskStatus> {
+        let mut reports = self.chunks.reports();
+        reports.sort_by(|one, other| one.dir.cmp(&other.dir));
+        let own = reports.iter().position(|it| it.dir == self.local.data);
+        let own = own.map(|at| reports.remove(at));
+        // The data directory stays in use when its chunks have left.
+        let own = own.filter(|it| it.state != DiskState::Drained);
+        let mut disks = vec![self.data_disk(own)];
+        disks.extend(reports.into_iter().map(disk_status));
+        disks
+    }
+
+    /// Describes the data directory. It has a report if it holds chunks.
+    fn data_disk(&self, report: Option<DiskReport>) -> DiskStatus {
+        let monitor = self.chunks.data_monitor();
+        let mut disk = report.map(disk_status).unwrap_or_else(|| DiskStatus {
+            path: self.local.data.display().to_string(),
+            state: DiskState::Healthy,
+            reason: None,
+            total: None,
+            available: None,
+            chunks: None,
+            chunk_bytes: None,
+            io_errors: monitor.io_errors(),
+            corrupt_chunks: 0,
+            scrubbed: None,
+        });
+        let space = self.last_space();
+        disk.total = space.map(|it| it.total);
+        disk.available = space.map(|it| it.available);
+        if monitor.is_hung() {
+            disk.state = DiskState::Hung;
+        } else if self.is_low_on_space() && disk.state != DiskState::Draining {
+            disk.state = DiskState::Full;
+        }
+        disk
+    }
+
     /// Describes the corruption found in the chunk store at startup. It is reported until the next
     /// restart.
     pub(crate) fn corruption_found_at_startup(&self) -> Vec<String> {
@@ -215,6 +255,22 @@ impl Storage {
             ));
         }
         listed
+    }
+}
+
+/// Converts the report of a chunk disk for operators.
+pub(crate) fn disk_status(report: DiskReport) -> DiskStatus {
+    DiskStatus {
+        path: report.dir.display().to_string(),
+        state: report.state,
+        reason: report.reason,
+        total: report.space.map(|it| it.total),
+        available: report.space.map(|it| it.available),
+        chunks: report.stored.map(|(chunks, _)| chunks),
+        chunk_bytes: report.stored.map(|(_, bytes)| bytes),
+        io_errors: report.io_errors,
+        corrupt_chunks: report.corrupt_chunks,
+        scrubbed: report.scrubbed,
     }
 }
 

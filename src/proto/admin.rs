@@ -3,6 +3,7 @@
 
 pub(crate) mod chunks;
 pub(crate) mod control;
+pub(crate) mod disks;
 pub(crate) mod doctor;
 pub(crate) mod events;
 pub mod load;

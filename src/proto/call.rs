@@ -15,6 +15,7 @@ mod chunk_write;
 pub mod client;
 pub mod table;
 
+use crate::admin::disks::{DiskRequest, DiskResponse};
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
 use crate::admin::quota::{UsageReport, UsageTotals};
@@ -230,6 +231,9 @@ calls! {
     /// Returns the receiver's faults, and those of these nodes that respond to it.
     Faults { ping: Vec<NodeId> }
         -> (heartbeat::FaultReport, Vec<NodeId>) { Faults { report, reached } => (report, reached) }
+
+    /// Shows, adds or drains one of the receiver's disks.
+    Disk { request: DiskRequest } as Disk(request) -> DiskResponse { Disk(response) => *response }
 
     /// Asks about space.
     Space { query: SpaceQuery } as Space(query) -> SpaceAnswer { Space(answer) => answer }

@@ -71,6 +71,7 @@ pub use admin::control::{
     ControlRequest, ControlResponse, DrainProgress, Impact, Moves, NodeChange, NodeSelection,
     Receiver, Risk, SettingsInfo,
 };
+pub use admin::disks::{DiskAction, DiskRequest, DiskResponse};
 pub use admin::doctor::{DirectoryFacts, EncryptionFacts, MachineFacts, NodeFacts, Reach};
 pub use admin::events::{
     ClusterEvent, EVENT_PAGE_MAX, EventPage, EventQuery, EventRecord, EventSeverity, Fact, FactKey,

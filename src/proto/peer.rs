@@ -14,6 +14,7 @@ pub(crate) mod bulk;
 pub(crate) mod range;
 
 use crate::admin::chunks::{ChunkResponse, LossQuery, NodeDamage};
+use crate::admin::disks::{DiskRequest, DiskResponse};
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
 use crate::admin::space::{SpaceAnswer, SpaceQuery};
@@ -313,6 +314,8 @@ pub enum PeerRequest {
     Losses(GroupId, LossQuery),
     /// The sender has lost a chunk disk, and with it any copies that it had in place of the receiver.
     DiskLost,
+    /// An administrator's request about one of the receiver's disks.
+    Disk(DiskRequest),
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -391,6 +394,7 @@ pub enum PeerResponse {
     Ca(crate::ca::CaPeerResponse),
     Damage(NodeDamage),
     Losses(Box<ChunkResponse>),
+    Disk(Box<DiskResponse>),
 }
 
 /// One Raft message to a replica.

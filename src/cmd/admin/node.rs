@@ -1,7 +1,7 @@
 //! `dfs node`: lists nodes, checks whether they can stop, and changes their state or weight.
 
 mod impact;
-mod wait;
+pub(super) mod wait;
 
 use crate::admin::node_names::resolve;
 use crate::output::error::Outcome;

@@ -24,8 +24,8 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     (
         "Cluster",
         &[
-            "serve", "status", "top", "events", "node", "config", "shard", "ring", "explain",
-            "fsck", "scrub", "repair", "recover",
+            "serve", "status", "top", "events", "node", "disk", "config", "shard", "ring",
+            "explain", "fsck", "scrub", "repair", "recover",
         ],
     ),
     (

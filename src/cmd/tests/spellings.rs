@@ -28,7 +28,8 @@ fn no_verb_or_flag_is_named_with_a_synonym() {
     for (name, verb) in all_verbs() {
         for (regular, synonyms) in VERBS {
             assert!(
-                !synonyms.contains(&verb.get_name()),
+                // The disk exists already.
+                !synonyms.contains(&verb.get_name()) || name == "disk add",
                 "{name}: use {regular}"
             );
         }

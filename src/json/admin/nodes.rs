@@ -1,8 +1,8 @@
 //! Pure: the JSON forms of nodes, their workers and the findings of `dfs doctor`.
 
-use crate::cluster::status::StatusJson;
+use crate::cluster::status::{StatusJson, disk_json};
 use crate::view::json_view;
-use dfs_proto::MemberInfo;
+use dfs_proto::{MemberInfo, NodeStatus};
 use serde::Serialize;
 
 /// A row of `dfs node ls`.
@@ -29,6 +29,17 @@ json_view! {
         "disk_available": it.disk_available,
         "chunks": it.chunks,
         "chunk_bytes": it.chunk_bytes,
+    }
+}
+
+json_view! {
+    /// A node's entry in `dfs disk ls`. If it is down, its disks are as it last reported them.
+    pub struct NodeDisksJson(it: NodeStatus) {
+        "node": it.node,
+        "name": it.name,
+        "is_down": it.is_down,
+        "reported_ms_ago": it.reported_ms_ago,
+        "disks": Vec::from_iter(it.disks.iter().map(disk_json)),
     }
 }
 

@@ -3,6 +3,7 @@
 pub mod name_range;
 
 use crate::cluster::status::name_range::{NamesJson, dir_of, names_of};
+use crate::timestamp::Time;
 use crate::values::text;
 use dfs_core::types::{ClusterId, GroupId, NodeId};
 use dfs_proto::load::LoadHistory;
@@ -164,21 +165,34 @@ struct NodeJson<'a> {
     uptime_ms: Option<u64>,
     /// Age of the node's last report.
     reported_ms_ago: Option<u64>,
-    /// The data directory, then the chunk directories.
+    /// The data directory, then the chunk directories. For a node that is down, as last reported.
     disks: Vec<DiskJson<'a>>,
     traffic: Option<TrafficJson>,
 }
 
+/// A data directory or a chunk directory. Its errors are counted since the node opened it.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Disk)]
-struct DiskJson<'a> {
+pub struct DiskJson<'a> {
     /// Empty unless the caller is an administrator.
     path: &'a str,
-    /// `healthy`, `rebalancing`, `full`, `draining` or `failed`.
+    /// `healthy`, `rebalancing`, `full`, `hung`, `draining`, `drained`, `failed` or `missing`.
     state: &'a str,
+    /// Why it has failed, or why its drain is stuck. `null` unless the caller is an administrator.
+    reason: Option<&'a str>,
     /// Size in bytes of its file system.
     total: Option<u64>,
     available: Option<u64>,
+    /// Bytes used on it, by dfs and by everything else.
+    used: Option<u64>,
+    /// `null` if it has failed, or is a data directory that stores no chunks.
+    chunks: Option<u64>,
+    chunk_bytes: Option<u64>,
+    io_errors: u64,
+    /// Chunks that were found corrupt, including those that are repaired.
+    corrupt_chunks: u64,
+    /// When its last complete scrub ended, in RFC 3339; `null` if there was none.
+    scrubbed: Option<String>,
 }
 
 /// The client requests that a node has served in the last few seconds.
@@ -301,12 +315,20 @@ fn node_json(node: &NodeStatus, label: String) -> NodeJson<'_> {
     }
 }
 
-fn disk_json(disk: &DiskStatus) -> DiskJson<'_> {
+/// Returns the JSON form of a disk.
+pub fn disk_json(disk: &DiskStatus) -> DiskJson<'_> {
     DiskJson {
         path: &disk.path,
-        state: &disk.state,
+        state: disk.state.as_str(),
+        reason: disk.reason.as_deref(),
         total: disk.total,
         available: disk.available,
+        used: disk.used(),
+        chunks: disk.chunks,
+        chunk_bytes: disk.chunk_bytes,
+        io_errors: disk.io_errors,
+        corrupt_chunks: disk.corrupt_chunks,
+        scrubbed: disk.scrubbed.map(|at| Time::exact(at).to_string()),
     }
 }
 

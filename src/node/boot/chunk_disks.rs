@@ -131,6 +131,16 @@ struct RealDisks {
     locks: bool,
 }
 
+impl RealDisks {
+    /// Returns an environment with a thread of its own, which a hung disk may keep.
+    fn with_own_thread(&self) -> Env {
+        Env {
+            spawn: Arc::new(RealSpawn::new(Handle::current(), 1)),
+            ..self.env.clone()
+        }
+    }
+}
+
 impl DiskAccess for RealDisks {
     fn disk(&self, _: &Path) -> Arc<dyn Disk> {
         Arc::new(RealDisk::new(DISK_OPERATIONS_MAX, DISK_OPERATIONS_MAX))
@@ -141,14 +151,18 @@ impl DiskAccess for RealDisks {
             if !self.locks {
                 return Ok(Box::new(()) as DiskLock);
             }
-            // Use a thread of its own, which a hung disk may keep.
-            let env = Env {
-                spawn: Arc::new(RealSpawn::new(Handle::current(), 1)),
-                ..self.env.clone()
-            };
+            let env = self.with_own_thread();
             let dir = dir.to_owned();
             let lock = env.run_blocking(move || DirLock::acquire(&dir)).await?;
             Ok(Box::new(lock) as DiskLock)
+        })
+    }
+
+    fn resolve<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<PathBuf>> {
+        Box::pin(async move {
+            let env = self.with_own_thread();
+            let dir = dir.to_owned();
+            env.run_blocking(move || resolved(&dir)).await
         })
     }
 

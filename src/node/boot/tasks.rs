@@ -96,10 +96,8 @@ pub(crate) fn start(node: &Arc<Node>) {
         status: node.status.clone(),
     });
     runner.spawn::<BucketWorker>(spawn, &buckets);
-    if node.storage.chunk_store().has_chunk_dirs() {
-        runner.spawn::<DiskCheckWorker>(spawn, &node.repair);
-        runner.spawn::<DiskDrainWorker>(spawn, &node.repair);
-    }
+    runner.spawn::<DiskCheckWorker>(spawn, &node.repair);
+    runner.spawn::<DiskDrainWorker>(spawn, &node.repair);
     if !node.storage.chunk_store().unverified_disks().is_empty() {
         runner.spawn::<AdoptionWorker>(spawn, &node.repair);
     }

@@ -418,7 +418,7 @@ fn ensure_quorum_kept<'p>(
     Ok(())
 }
 
-pub(super) fn no_node(node: NodeId) -> Error {
+pub(crate) fn no_node(node: NodeId) -> Error {
     Error::not_found(format!("there is no node {node}")).hint("`dfs node ls` lists them")
 }
 

@@ -2,7 +2,7 @@
 //! held.
 
 use crate::repair::component::Repair;
-use dfs_core::types::NodeId;
+use dfs_core::types::{DiskState, NodeId};
 use dfs_env::worker::{Errors, Worker};
 use dfs_proto::call;
 use futures::future::join_all;
@@ -13,11 +13,13 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between attempts to move chunks. Each attempt that has work reads all indexes.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(30);
+/// The same while a drain waits only for writes that began before it.
+const FINISHING_INTERVAL: Duration = Duration::from_secs(2);
 /// Nodes that are told of a lost disk after one check, and the time for each to respond.
 const NOTIFIED_NODES_MAX: usize = 256;
 const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Measures the disks, notices those that have failed, and opens their replacements.
+/// Measures the disks, and notices those that have failed.
 #[derive(Default)]
 pub(crate) struct DiskCheckWorker {
     /// `ChunkDisks::changes` at the last check.
@@ -74,8 +76,15 @@ impl Worker for DiskDrainWorker {
     const NAME: &'static str = "disk drain";
     const WORKS_FIRST: bool = true;
 
-    async fn wait(&mut self, _: &Arc<Repair>) {
-        tokio::time::sleep(DRAIN_INTERVAL).await;
+    async fn wait(&mut self, repair: &Arc<Repair>) {
+        let disks = repair.storage.chunk_store();
+        let mut reports = disks.reports().into_iter();
+        let interval = if reports.any(|it| it.state == DiskState::Draining && it.reason.is_none()) {
+            FINISHING_INTERVAL
+        } else {
+            DRAIN_INTERVAL
+        };
+        let _ = tokio::time::timeout(interval, disks.wait_for_change()).await;
     }
 
     async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {

@@ -31,6 +31,9 @@ impl Node {
             ControlRequest::DrainProgress(node) => {
                 ControlResponse::DrainProgress(self.placement.drain_progress(node).await?)
             }
+            ControlRequest::Disk(node, request) => {
+                ControlResponse::Disk(Box::new(self.relay_disk_request(node, request).await?))
+            }
             ControlRequest::Top(query) => {
                 ControlResponse::Top(Box::new(self.status.sample_cluster(query).await?))
             }

@@ -36,6 +36,7 @@ fn messages_of(response: &mut AdminResponse) -> Vec<&mut String> {
         AdminResponse::Control(ControlResponse::DrainProgress(it)) => {
             Vec::from_iter(&mut it.obstacles)
         }
+        AdminResponse::Control(ControlResponse::Disk(it)) => vec![&mut it.message],
         AdminResponse::Control(ControlResponse::Top(busiest)) => {
             let errors = busiest.unresponsive.iter_mut();
             errors.map(|(_, error)| &mut error.message).collect()

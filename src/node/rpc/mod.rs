@@ -8,6 +8,7 @@
 //! - `admin`: the administrative requests of clients.
 //! - `control`: those about node names, dry runs, drains and the cluster's settings.
 //! - `accounts`: those about users, groups, tokens and keys; `key_scope`: the limits of a key.
+//! - `disks`: those that add and drain the disks of a node.
 //! - `doctor`: the measurements for `dfs doctor`.
 //! - `labels`: adds the names of nodes to the messages for operators.
 //! - `locate`: the holders of a file's chunks.
@@ -24,6 +25,7 @@ mod cancel;
 mod chunks;
 pub(crate) mod client;
 mod control;
+mod disks;
 pub(crate) mod doctor;
 pub(crate) mod exchange;
 mod identify;

@@ -272,6 +272,10 @@ impl Node {
                     .report_wrong_parity(self.local.id, fragment, len);
                 Ok(PeerResponse::Done)
             }
+            PeerRequest::Disk(request) => {
+                let response = Box::pin(self.handle_disk_request(request)).await?;
+                Ok(PeerResponse::Disk(Box::new(response)))
+            }
             PeerRequest::DiskLost => {
                 self.repair.on_remote_disk_loss();
                 Ok(PeerResponse::Done)

@@ -35,6 +35,7 @@ impl Status {
         let help = "Open epochs of the ring; more than one while chunks move";
         registry.gauge("dfs_ring_epochs", help, epochs);
         data::register(&mut registry, &self.storage, &self.repair);
+        data::register_each_disk(&mut registry, &self.storage.disks(), is_admin);
         let now = self.env.clock.wall();
         snapshots::register(&mut registry, &self.snapshots.lock(), now, is_admin);
         quotas::register(&mut registry, self.cluster.monitored_quotas(), is_admin);

@@ -1,14 +1,14 @@
 //! `dfs fsck`: a read-only check, served by the shard's leader. It checks the records, recursive
 //! stats, subtree checksums and references of every replica, and that every referenced chunk is on
-//! its whole acting set, or on handoff nodes for the owners without space. On request it first verifies the bytes of all chunks on all nodes. That
-//! takes corrupt copies out of use, so that the references then name the files that they belong to.
+//! its whole acting set, or on handoff nodes for the owners without space. On request it first
+//! verifies the bytes of all chunks on all nodes. That takes corrupt copies out of use, so that the
+//! references then name the files that they belong to.
 //!
 //! A check may take days, so the client requests it in parts. A new leader resumes where the last
 //! one stopped, and no work continues for a client that has disconnected. The record check is a
 //! single part, because it runs under one read view.
 
 use crate::chunk::survey::ChunkSurvey;
-use crate::cluster::liveness::rejects_chunks;
 use crate::status::chunk_files::files_of;
 use crate::status::component::Status;
 use crate::storage::GroupView;
@@ -370,16 +370,6 @@ impl Status {
             self.chunks.repair_queue().hint_missing(lacking.copied());
         }
         Ok(problems)
-    }
-
-    /// Returns the nodes whose chunks may rightly be on handoff nodes.
-    async fn nodes_without_space(&self) -> BTreeSet<NodeId> {
-        let mut heartbeats = self.last_heartbeats().await.unwrap_or_default();
-        heartbeats.retain(|(.., heartbeat)| {
-            let repair = heartbeat.repair.as_ref();
-            rejects_chunks(heartbeat) || repair.is_some_and(|it| it.misplaced > 0)
-        });
-        heartbeats.into_iter().map(|(node, ..)| node).collect()
     }
 
     /// Reports chunks under the path and version of their files, the unreadable ones first. The

@@ -1,12 +1,24 @@
 //! Lists the nodes of the cluster with their state, for operators and for decommissioning.
 
+use crate::cluster::liveness::rejects_chunks;
 use crate::cluster::view::locations::all_locations_known;
 use crate::status::component::Status;
 use dfs_core::error::Result;
 use dfs_core::types::NodeId;
 use dfs_proto::{GroupLocation, MemberInfo, NodeState};
+use std::collections::BTreeSet;
 
 impl Status {
+    /// Returns the nodes whose chunks may rightly be on handoff nodes.
+    pub(super) async fn nodes_without_space(&self) -> BTreeSet<NodeId> {
+        let mut heartbeats = self.last_heartbeats().await.unwrap_or_default();
+        heartbeats.retain(|(.., heartbeat)| {
+            let repair = heartbeat.repair.as_ref();
+            rejects_chunks(heartbeat) || repair.is_some_and(|it| it.misplaced > 0)
+        });
+        heartbeats.into_iter().map(|(node, ..)| node).collect()
+    }
+
     /// Returns all nodes that ever joined, including removed ones, with the data of their latest
     /// heartbeats.
     pub(crate) async fn member_infos(&self) -> Result<Vec<MemberInfo>> {

@@ -1,5 +1,5 @@
 //! What a node adds to its heartbeat for `dfs status`: the problems that it finds by itself, other
-//! than corruption, and its disks, traffic and lost files.
+//! than corruption, and its traffic.
 
 use crate::status::component::Status;
 use crate::status::health::checks::warning;
@@ -9,7 +9,7 @@ use crate::status::vitals::rates::Counters;
 use dfs_core::config::units::human_duration;
 use dfs_core::error::Error;
 use dfs_core::types::{Extensions, GroupId, NameRange, valid_until};
-use dfs_proto::{DiskStatus, HealthCheck, Severity, Traffic, WeakPolicies};
+use dfs_proto::{HealthCheck, Severity, Traffic, WeakPolicies};
 use std::time::Duration;
 
 impl Status {
@@ -112,12 +112,12 @@ impl Status {
         let in_doubt = self.coordinator.in_doubt_warnings().into_iter();
         problems.extend(in_doubt.map(|what| ("transaction_in_doubt", what)));
         for disk in self.storage.chunk_store().reports() {
-            let code = if disk.has_failed {
+            let code = if disk.state.has_failed() {
                 "disk_failed"
             } else {
                 "disk_draining"
             };
-            problems.extend(disk.warning.map(|what| (code, what)));
+            problems.extend(disk.warning(self.local.id).map(|what| (code, what)));
         }
         for (dir, percent) in self.storage.chunk_store().unverified_disks() {
             let what = format!(
@@ -222,36 +222,5 @@ impl Status {
             }
         }
         followers
-    }
-
-    /// Returns the data directory, and then the other directories that hold chunks.
-    pub(super) fn disks(&self) -> Vec<DiskStatus> {
-        let state = |has_failed, is_draining, is_full| match (has_failed, is_draining, is_full) {
-            (true, ..) => "failed",
-            (_, true, _) => "draining",
-            (.., true) => "full",
-            _ => "healthy",
-        };
-        let space = self.storage.last_space();
-        let data = &self.local.data;
-        let own = state(false, false, self.storage.is_low_on_space());
-        let mut disks = vec![(data.clone(), own, space)];
-        let store = self.storage.chunk_store();
-        if store.has_chunk_dirs() {
-            for disk in store.reports().into_iter().filter(|it| it.dir != *data) {
-                let state = match state(disk.has_failed, disk.is_draining, disk.is_full) {
-                    "healthy" if disk.incoming_bytes > 0 => "rebalancing",
-                    other => other,
-                };
-                disks.push((disk.dir, state, disk.space));
-            }
-        }
-        let disks = disks.into_iter().map(|(dir, state, space)| DiskStatus {
-            path: dir.display().to_string(),
-            state: state.into(),
-            total: space.map(|space| space.total),
-            available: space.map(|space| space.available),
-        });
-        disks.collect()
     }
 }

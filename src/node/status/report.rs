@@ -140,7 +140,7 @@ impl Status {
             faults: self.cluster.faults(),
             checks,
             traffic,
-            disks: self.disks(),
+            disks: self.storage.disks(),
             stored_chunks: self.storage.stored_chunks(),
             unavailable_chunks: self.repair.unavailable_chunks(),
             lost_files: self.reported_lost_files(),

@@ -1,6 +1,7 @@
 //! The requests with which an operator plans and follows changes of the nodes, and changes the
 //! cluster's settings or looks at its load. Append variants, never reorder.
 
+use crate::admin::disks::{DiskRequest, DiskResponse};
 use crate::admin::load::{Busiest, LoadHistory, TopQuery};
 use dfs_core::config::cluster::Values;
 use dfs_core::types::{DfsPath, GroupId, NodeId};
@@ -34,6 +35,8 @@ pub enum ControlRequest {
         path: DfsPath,
         is_audited: bool,
     },
+    /// Passes a request on to the node that has the disk. Needs no quorum.
+    Disk(NodeId, DiskRequest),
 }
 
 /// The response to a successful [`ControlRequest`].
@@ -48,6 +51,7 @@ pub enum ControlResponse {
     LoadHistory(LoadHistory),
     /// Sorted. For a change, those from before it.
     AuditedPaths(Vec<DfsPath>),
+    Disk(Box<DiskResponse>),
 }
 
 /// Something that may happen to nodes.

@@ -74,6 +74,8 @@ pub enum FactKey {
     Leader(GroupId),
     /// A node is in the cluster. The value is its version.
     Member(NodeId),
+    /// A node has chunk directories other than its data directory. The value is their paths.
+    Disks(NodeId),
 }
 
 /// What the event log last reported under a [`FactKey`].
@@ -86,6 +88,7 @@ pub enum Fact {
     },
     Term(u64),
     Version(String),
+    Paths(Vec<String>),
 }
 
 /// An event with the facts that it reports; `None` removes a fact.

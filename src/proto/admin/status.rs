@@ -3,7 +3,7 @@
 
 use crate::admin::redundancy::ToleratedFailures;
 use crate::read::info::{GroupInfo, RingHealth};
-use dfs_core::types::{ClusterId, Extensions, FileVersion, GroupId, NodeId};
+use dfs_core::types::{ClusterId, DiskState, Extensions, FileVersion, GroupId, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -180,7 +180,7 @@ pub struct NodeStatus {
     pub reported_ms_ago: Option<u64>,
     /// From that report; `None`: there is none.
     pub usage: Option<NodeUsage>,
-    /// Empty if the node is down.
+    /// From that report. The data directory comes first.
     pub disks: Vec<DiskStatus>,
     /// `None` if the node is down or has just started.
     pub traffic: Option<Traffic>,
@@ -191,6 +191,13 @@ impl NodeStatus {
     /// Returns the node's figures, unless they are old or unknown.
     pub fn current_usage(&self) -> Option<NodeUsage> {
         self.usage.filter(|_| !self.is_down)
+    }
+
+    /// Returns the paths of its disks, other than the data directory and those that are drained.
+    pub fn chunk_dirs(&self) -> Vec<String> {
+        let disks = self.disks.iter().skip(1);
+        let in_use = disks.filter(|disk| disk.state != DiskState::Drained);
+        in_use.map(|disk| disk.path.clone()).collect()
     }
 }
 
@@ -210,11 +217,29 @@ pub struct NodeUsage {
 pub struct DiskStatus {
     /// Empty for an ordinary user.
     pub path: String,
-    /// One of `healthy`, `rebalancing`, `full`, `draining` and `failed`.
-    pub state: String,
+    pub state: DiskState,
+    /// Why it has failed, or why its drain is stuck. `None` for an ordinary user.
+    pub reason: Option<String>,
     /// Size in bytes of its file system; `None`: unknown.
     pub total: Option<u64>,
     pub available: Option<u64>,
+    /// Replicas and fragments; `None` if it has failed, or is a data directory that takes none.
+    pub chunks: Option<u64>,
+    /// Their bytes on disk.
+    pub chunk_bytes: Option<u64>,
+    /// Operations that the device has failed since the node opened the disk.
+    pub io_errors: u64,
+    /// Chunks that were found corrupt in that time, including those that are repaired.
+    pub corrupt_chunks: u64,
+    /// When its last complete scrub ended; `None`: never.
+    pub scrubbed: Option<WallTime>,
+}
+
+impl DiskStatus {
+    /// Returns the bytes in use on its file system, by dfs and by everything else.
+    pub fn used(&self) -> Option<u64> {
+        Some(self.total?.saturating_sub(self.available?))
+    }
 }
 
 /// The client requests that a node has served in the last few seconds.

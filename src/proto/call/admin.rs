@@ -6,6 +6,7 @@ use crate::accounts::{
     KeyInfo, NewKey, UserChange,
 };
 use crate::admin::control::{self, ControlRequest, ControlResponse, NodeChange, SettingsInfo};
+use crate::admin::disks::{DiskRequest, DiskResponse};
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
 use crate::admin::load::{self, Busiest, TopQuery};
@@ -89,6 +90,8 @@ calls! {
     Names -> Vec<(NodeId, String, bool)> { Names(names) => names }
     Impact(change: NodeChange) -> control::Impact { Impact(impact) => *impact }
     DrainProgress(node: NodeId) -> control::DrainProgress { DrainProgress(progress) => progress }
+    Disk { node: NodeId, request: DiskRequest } as Disk(node, request)
+        -> DiskResponse { Disk(response) => *response }
     Settings -> SettingsInfo { Settings(settings) => settings }
     SetSetting { name: String, value: Option<String>, dry_run: bool } -> SettingsInfo {
         Settings(before) => before,

@@ -12,6 +12,7 @@ use super::ClientRequest;
 use crate::accounts::AccountRequest;
 use crate::admin::chunks::ChunkQuery;
 use crate::admin::control::ControlRequest;
+use crate::admin::disks::DiskAction;
 use crate::admin::space::SpaceRequest;
 use crate::admin::{AdminRequest, TokenRole};
 use crate::ca::CaRequest;
@@ -312,6 +313,10 @@ fn of_control(request: &ControlRequest) -> RequestFacts<'static> {
         R::Names | R::Impact(_) | R::DrainProgress(_) | R::Settings => admin_query(WriteAll),
         R::AuditedPaths => admin_query(WriteAll),
         R::SetAudited { .. } => admin_change(Never("change what is audited")),
+        R::Disk(_, request) => match request.action {
+            DiskAction::Show | DiskAction::CheckDrain => admin_query(WriteAll),
+            DiskAction::Add { .. } | DiskAction::Drain { .. } => admin_change(WriteAll),
+        },
         R::Top(_) | R::LoadHistory => admin_query(ReadAll),
         R::SetSetting { name, dry_run, .. } => {
             // A key must not widen its own rights.

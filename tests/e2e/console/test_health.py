@@ -25,6 +25,10 @@ def test_health_changes_when_a_node_dies_and_when_it_is_back(new_cluster, open_c
     down = page.get_by_role("article").filter(has_text=victim.listen)
     expect(down).to_contain_text("Its figures are unknown")
     expect(down).not_to_contain_text("0 B")
+    disks = page.get_by_role("group", name="Disks of all nodes")
+    survivor = next(it for it in cluster.nodes if it is not victim)
+    expect(disks.get_by_role("row").filter(has_text=survivor.data.name)).to_contain_text("healthy")
+    expect(disks.get_by_role("columnheader", name="Last scrub")).to_be_visible()
     console.go("Events")
     expect(page.get_by_role("cell", name="node_down", exact=True)).to_be_visible()
 

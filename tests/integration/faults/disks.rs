@@ -2,7 +2,7 @@
 //! loop devices; without them it prints that it was skipped and passes.
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN, free_address};
-use crate::support::host::{LoopDisk, can_mount, run};
+use crate::support::host::{LoopDisk, can_mount};
 use crate::support::{bytes, tree, until};
 use std::path::Path;
 
@@ -60,6 +60,76 @@ fn until_node_has(cluster: &Cluster, index: usize, chunks: u64) {
     });
 }
 
+/// Returns the absolute path of a directory of the test, which is created if necessary.
+fn absolute(cluster: &Cluster, dir: &str) -> String {
+    let path = cluster.path(dir);
+    std::fs::create_dir_all(&path).unwrap();
+    path.canonicalize().unwrap().display().to_string()
+}
+
+/// Returns the state of each disk of the first node, with the last part of its path.
+fn disks(cluster: &Cluster) -> Vec<String> {
+    let nodes = cluster.dfs(&["--json", "disk", "ls", "1"]).json();
+    let describe = |disk: &serde_json::Value| {
+        let name = disk["path"].as_str().unwrap().rsplit('/').next().unwrap();
+        format!("{name} {}", disk["state"].as_str().unwrap())
+    };
+    let disks = nodes[0]["disks"].as_array().unwrap();
+    disks.iter().map(describe).collect()
+}
+
+#[track_caller]
+fn until_disks(cluster: &Cluster, expected: &[&str]) {
+    until(HEALTHY_WITHIN, &expected.join(", "), || {
+        disks(cluster) == expected
+    });
+}
+
+#[test]
+fn disks_are_added_and_drained_on_a_running_node_and_stay_so() {
+    let mut cluster = start(1, &[]);
+    put_tree(&cluster, "one", 1);
+    until_disks(&cluster, &["n0 healthy"]);
+    let [data, a, b] = ["n0", "a", "b"].map(|dir| absolute(&cluster, dir));
+    let error = cluster.dfs(&["disk", "drain", "1", &data]).fails(4);
+    assert!(error.contains("no other disk"), "{error}");
+    for dir in [&a, &b, &b] {
+        cluster.dfs(&["disk", "add", "1", dir]).ok();
+    }
+    cluster.dfs(&["disk", "drain", "1", &data, "--wait"]).ok();
+    assert!(cluster.members[0].files("chunks").is_empty());
+    let done = cluster.dfs(&["disk", "drain", "1", &a, "--wait"]).ok();
+    assert!(done.contains("can be unmounted"), "{done}");
+    let descriptors = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(0))).unwrap();
+    let mut open = descriptors.filter_map(|entry| entry.ok()?.path().read_link().ok());
+    assert_eq!(open.find(|path| path.starts_with(&a)), None);
+    until_disks(&cluster, &["n0 healthy", "a drained", "b healthy"]);
+    assert!(cluster.dfs(&["disk", "ls"]).ok().contains("LAST SCRUB"));
+
+    cluster.kill(0);
+    cluster.run_with(0, &[]);
+    until_disks(&cluster, &["n0 healthy", "b healthy"]);
+    cluster.assert_same_tree(0, "one", "/one");
+    until(HEALTHY_WITHIN, "the event is logged", || {
+        cluster.dfs(&["events"]).ok().contains("disk_added")
+    });
+
+    let other = start(1, &["foreign"]);
+    let foreign = absolute(&other, "foreign");
+    let before = tree(Path::new(&foreign)).into_keys().collect::<Vec<_>>();
+    let error = cluster.dfs(&["disk", "add", "1", &foreign]).fails(2);
+    assert!(error.contains("of another cluster"), "{error}");
+    assert_eq!(
+        Vec::from_iter(tree(Path::new(&foreign)).into_keys()),
+        before
+    );
+    cluster.dfs(&["disk", "add", "1", "relative"]).fails(2);
+    cluster.dfs(&["disk", "add", "9", &a]).fails(3);
+    let lock = std::fs::File::open(cluster.path("a/lock")).unwrap();
+    lock.lock().unwrap();
+    cluster.dfs(&["disk", "add", "1", &a]).fails(7);
+}
+
 #[test]
 fn a_lost_disk_is_copied_again_and_replaced_while_the_node_serves() {
     let mut cluster = start(3, &["a", "b"]);
@@ -87,7 +157,10 @@ fn a_lost_disk_is_copied_again_and_replaced_while_the_node_serves() {
         until_reported(&cluster, "/b has failed (it is not mounted");
         assert_eq!(std::fs::read_dir(&b).unwrap().count(), 0);
     }
-    cluster.write("b/replace", b"");
+    until_disks(&cluster, &["n0 healthy", "a healthy", "b missing"]);
+    // Another node passes the request on.
+    let path = absolute(&cluster, "b");
+    cluster.dfs_at(1, &["disk", "add", "1", &path]).ok();
     cluster.until_health("green", HEALTHY_WITHIN);
     put_tree(&cluster, "three", 3);
     until_node_has(&cluster, 0, 3 * FILES);
@@ -150,7 +223,8 @@ fn other_nodes_take_over_from_a_node_whose_disks_have_all_failed() {
     }
     cluster.assert_same_tree(0, "one", "/one");
     assert_eq!(cluster.try_exit_status(0), None);
-    cluster.write("a/replace", b"");
+    let path = absolute(&cluster, "a");
+    cluster.dfs(&["disk", "add", "1", &path]).ok();
     cluster.until_health("green", HEALTHY_WITHIN);
     assert!(has_chunks(&cluster.path("a")));
 }
@@ -251,7 +325,7 @@ fn a_file_system_that_shuts_down_can_be_unmounted_and_replaced() {
     });
     drop(b);
     let b = LoopDisk::create(dir.path(), "b", 100);
-    run("touch", &[&format!("{}/replace", paths[1])]);
+    cluster.dfs(&["disk", "add", "1", &paths[1]]).ok();
     cluster.until_health("green", HEALTHY_WITHIN);
     assert_eq!((total(&cluster), cluster.try_exit_status(0)), (both, None));
     cluster.dfs(&["fsck"]).ok();

@@ -12,9 +12,9 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Without a progress bar, a line is printed this often.
-const LINE_INTERVAL: Duration = Duration::from_secs(30);
+pub const LINE_INTERVAL: Duration = Duration::from_secs(30);
 /// Obstacles are shown once nothing has moved for this long. Most vanish sooner.
 const STUCK_AFTER: Duration = Duration::from_secs(8);
 
@@ -81,7 +81,8 @@ pub async fn until_drained(
     outcome
 }
 
-fn bar(cx: &Context, bytes: u64) -> ProgressBar {
+/// Returns the progress bar of a drain of this many bytes.
+pub fn bar(cx: &Context, bytes: u64) -> ProgressBar {
     if !cx.shows_progress() {
         return ProgressBar::hidden();
     }

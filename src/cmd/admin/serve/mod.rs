@@ -65,8 +65,8 @@ pub struct Args {
     #[arg(long, value_name = "DIR", value_parser = paths::local())]
     data: Option<PathBuf>,
     /// Store chunks in this directory instead of the data directory; repeat it for each disk. A
-    /// restart without this flag keeps the directories. One that is left out of the list has its
-    /// chunks moved to the others
+    /// restart with the same list, or without one, changes no disk. A directory that is new in the list
+    /// is added, and one that has left it is drained
     #[arg(long, value_name = "DIR", value_parser = paths::local())]
     chunks: Vec<PathBuf>,
     /// UDP address to listen on (default: `[::]:7440`, all interfaces with IPv4 and IPv6). An

@@ -302,6 +302,15 @@ fn control(request: &dfs_proto::ControlRequest) -> Action {
         R::Names => Action::new("node ls"),
         R::Impact(_) => Action::new("node ok-to-stop"),
         R::DrainProgress(_) => Action::new("node drain"),
+        R::Disk(node, request) => {
+            use dfs_proto::DiskAction as A;
+            let args = json!({"node": node, "dir": request.path});
+            match request.action {
+                A::Add { .. } => Action::act("disk add", args),
+                A::Drain { .. } => Action::act("disk drain", args),
+                A::Show | A::CheckDrain => Action::new("disk drain"),
+            }
+        }
         R::Top(_) => Action::new("top"),
         R::LoadHistory => Action::new("status"),
         R::AuditedPaths => Action::new("audit ls"),

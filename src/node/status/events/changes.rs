@@ -64,6 +64,7 @@ pub(crate) fn compare(
     round.raise_checks();
     if round.has_root && round.changes.iter().all(|it| it.code != "log_started") {
         round.compare_leaders();
+        round.compare_disks();
     }
     round.clear_checks();
     round.remove_subjects();
@@ -164,6 +165,22 @@ impl<'a> Round<'a> {
         }
     }
 
+    fn compare_disks(&mut self) {
+        let nodes = self.status.nodes.iter();
+        for node in nodes.filter(|it| !it.is_down && !it.disks.is_empty()) {
+            let key = FactKey::Disks(node.node);
+            let before = match self.known.get(&key) {
+                Some(Fact::Paths(paths)) => &paths[..],
+                _ => &[],
+            };
+            let now = node.chunk_dirs();
+            let fact = (!now.is_empty()).then(|| Fact::Paths(now.clone()));
+            for change in wording::disks_changed(node.node, before, &now) {
+                self.changes.push(change.with(key.clone(), fact.clone()));
+            }
+        }
+    }
+
     /// Reports the checks that are new or have become worse, causes first.
     fn raise_checks(&mut self) {
         let roles = self.status.roles().map(|(role, check)| (&check.code, role));
@@ -241,9 +258,11 @@ impl<'a> Round<'a> {
         }
         for key in self.known.keys().filter(|it| !self.subjects.contains(it)) {
             let mut change = match key {
-                FactKey::Member(node) => wording::node_removed(*node),
+                FactKey::Member(node) => {
+                    wording::node_removed(*node).with(FactKey::Disks(*node), None)
+                }
                 FactKey::Leader(shard) => wording::shard_removed(*shard),
-                FactKey::Check { .. } => continue,
+                FactKey::Check { .. } | FactKey::Disks(_) => continue,
             };
             if !self.damper.has_lasted(key, TRANSIENT_DELAY) {
                 continue;

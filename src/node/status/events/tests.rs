@@ -250,3 +250,29 @@ fn too_many_pending_events_lose_the_oldest_but_no_fact() {
     assert_eq!(pending.events().len(), PENDING_MAX);
     assert_eq!(known.len(), PENDING_MAX + 5);
 }
+
+#[test]
+fn a_disk_is_reported_when_it_is_added_and_when_it_is_drained() {
+    use dfs_core::types::DiskState;
+    let disk = |path: &str| dfs_proto::DiskStatus {
+        path: path.into(),
+        state: DiskState::Healthy,
+        reason: None,
+        total: None,
+        available: None,
+        chunks: None,
+        chunk_bytes: None,
+        io_errors: 0,
+        corrupt_chunks: 0,
+        scrubbed: None,
+    };
+    let mut monitor = Monitor::new(2);
+    monitor.status.nodes[1].disks = vec![disk("/data")];
+    assert_eq!(monitor.run(5), NONE);
+    monitor.status.nodes[1].disks.push(disk("/a"));
+    assert_eq!(monitor.run(5), ["disk_added node 2"]);
+    monitor.status.nodes[1].disks[1].state = DiskState::Drained;
+    assert_eq!(monitor.run(5), ["disk_removed node 2"]);
+    let expected = ["node 2 stores chunks in /a", "node 2 no longer uses /a"];
+    assert_eq!(monitor.messages(), expected);
+}

@@ -146,3 +146,20 @@ pub(super) fn node_removed(node: NodeId) -> StatusChange {
     let message = format!("node {node} was removed");
     StatusChange::info("node_removed", format!("node {node}"), message)
 }
+
+/// Returns one change for the chunk directories that a node has lost, and one for those that are new.
+pub(super) fn disks_changed(node: NodeId, before: &[String], now: &[String]) -> Vec<StatusChange> {
+    let mut changes = Vec::new();
+    for (code, verb, these, others) in [
+        ("disk_removed", "no longer uses", before, now),
+        ("disk_added", "stores chunks in", now, before),
+    ] {
+        let mut paths = these.to_vec();
+        paths.retain(|path| !others.contains(path));
+        if !paths.is_empty() {
+            let message = format!("node {node} {verb} {}", paths.join(", "));
+            changes.push(StatusChange::info(code, format!("node {node}"), message));
+        }
+    }
+    changes
+}

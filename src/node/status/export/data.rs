@@ -4,6 +4,7 @@ use crate::repair::component::Repair;
 use crate::storage::Storage;
 use dfs_env::Space;
 use dfs_env::metrics::RegisterValues;
+use dfs_proto::DiskStatus;
 use prometheus_client::registry::Registry;
 
 pub(super) fn register(registry: &mut Registry, storage: &Storage, repair: &Repair) {
@@ -59,6 +60,50 @@ fn register_disks(registry: &mut Registry, storage: &Storage) {
     gauge("dfs_memtable_bytes", help, memtable);
     let metadata = storage.metadata_bytes();
     gauge("dfs_metadata_bytes", "Metadata on disk", metadata);
+}
+
+/// Registers the series of each disk. Without `with_paths`, only its position identifies it.
+pub(super) fn register_each_disk(registry: &mut Registry, disks: &[DiskStatus], with_paths: bool) {
+    let labels = |at: usize| {
+        let path = if with_paths { &disks[at].path[..] } else { "" };
+        [("disk", at.to_string()), ("path", path.to_owned())]
+    };
+    let series = |value: fn(&DiskStatus) -> Option<u64>| {
+        (0..disks.len()).filter_map(move |at| Some((labels(at), value(&disks[at])?)))
+    };
+    let states = disks.iter().enumerate().map(|(at, disk)| {
+        let [number, path] = labels(at);
+        ([number, path, ("state", disk.state.as_str().to_owned())], 1)
+    });
+    registry.gauges("dfs_chunk_disk_state", "1 for the state of a disk", states);
+    let help = "Size of the file system of a disk";
+    registry.gauges("dfs_chunk_disk_size_bytes", help, series(|it| it.total));
+    let help = "Free space in the file system of a disk";
+    registry.gauges(
+        "dfs_chunk_disk_available_bytes",
+        help,
+        series(|it| it.available),
+    );
+    let help = "Chunks stored on a disk";
+    registry.gauges("dfs_chunk_disk_chunks", help, series(|it| it.chunks));
+    let help = "Size of the chunks on a disk";
+    registry.gauges(
+        "dfs_chunk_disk_stored_bytes",
+        help,
+        series(|it| it.chunk_bytes),
+    );
+    let help = "Operations that a disk has failed";
+    registry.counters(
+        "dfs_chunk_disk_io_errors",
+        help,
+        series(|it| Some(it.io_errors)),
+    );
+    let help = "Chunks that were found corrupt on a disk";
+    let corrupt = series(|it| Some(it.corrupt_chunks));
+    registry.counters("dfs_chunk_disk_corrupt_chunks", help, corrupt);
+    let help = "When the last complete scrub of a disk ended, in Unix time";
+    let scrubbed = series(|it| u64::try_from(it.scrubbed?.0 / 1_000).ok());
+    registry.gauges("dfs_chunk_disk_scrub_timestamp_seconds", help, scrubbed);
 }
 
 fn register_backfill(registry: &mut Registry, repair: &Repair) {

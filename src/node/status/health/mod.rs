@@ -25,7 +25,8 @@ use crate::status::observe::Observed;
 use dfs_core::error::Result;
 use dfs_core::types::GroupId;
 use dfs_proto::{
-    ClusterStatus, GroupInfo, HealthCheck, LocationCursor, ToleranceStatus, ToleratedFailures,
+    ClusterStatus, GroupInfo, HealthCheck, LocationCursor, NodeStatus, ToleranceStatus,
+    ToleratedFailures,
 };
 
 /// Changes whenever the health may have, and costs nothing for each group.
@@ -36,6 +37,8 @@ pub(super) struct HealthSummary {
     /// The other fields are those of a status without groups.
     checks: Vec<HealthCheck>,
     tolerated: ToleratedFailures,
+    /// The chunk directories of each node.
+    disks: Vec<Vec<String>>,
 }
 
 impl Status {
@@ -50,6 +53,7 @@ impl Status {
         Some(HealthSummary {
             locations: self.cluster.published_locations(),
             view: self.cluster.view().cluster.version,
+            disks: status.nodes.iter().map(NodeStatus::chunk_dirs).collect(),
             checks: status.checks,
             tolerated: status.tolerated_by_redundancy,
         })
@@ -100,6 +104,7 @@ fn redact(status: &mut ClusterStatus) {
     status.extensions.take::<ToleranceStatus>();
     for disk in status.nodes.iter_mut().flat_map(|node| &mut node.disks) {
         disk.path.clear();
+        disk.reason = None;
     }
     for check in &mut status.checks {
         let subject = Some(check.subject.as_str()).filter(|it| !it.is_empty());

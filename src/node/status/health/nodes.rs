@@ -55,7 +55,7 @@ pub(super) fn summarize(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) -> Vec
             is_down: current.is_none(),
             reported_ms_ago: last.map(|(_, age, _)| *age),
             usage: heartbeat.map(usage),
-            disks: current.map(|it| it.disks.clone()).unwrap_or_default(),
+            disks: heartbeat.map(|it| it.disks.clone()).unwrap_or_default(),
             traffic: current.and_then(|it| it.traffic),
             extensions: Extensions::default(),
         }

@@ -32,9 +32,15 @@ fn status() -> ClusterStatus {
         }),
         disks: vec![DiskStatus {
             path: "/".into(),
-            state: "f".into(),
+            state: DiskState::Failed,
+            reason: Some("f".into()),
             total: Some(11),
             available: None,
+            chunks: Some(17),
+            chunk_bytes: Some(18),
+            io_errors: 19,
+            corrupt_chunks: 20,
+            scrubbed: None,
         }],
         traffic: Some(Traffic {
             requests_per_second: 12,
@@ -74,7 +80,7 @@ fn golden_bytes_of_a_status() {
         &[1, 1, 1, b'c', 1, b's', 1, 1, b'm', 1, b'h', 0, 3],
         b"\x01\x02\x01\x01n\x01a\x06silent\x01z\x01r\x01v",
         &[4, 1, 1, 5, 1, 6, 7, 8, 9, 10],
-        &[1, 1, b'/', 1, b'f', 1, 11, 0],
+        &[1, 1, b'/', 6, 1, 1, b'f', 1, 11, 0, 1, 17, 1, 18, 19, 20, 0],
         &[1, 12, 13, 1, 14, 0, 15, 16, 0],
         &[0, 0, 0, 0, 0, 0, 0, 1, 2, 1, b'/', 3, 0, 0, 0],
     ];

@@ -2,12 +2,32 @@
 
 import { Drain } from "../admin/drain.js";
 import { isDown } from "../lib/cluster.js";
-import { bytes, count, duration, latency, nodeName, plural } from "../lib/format.js";
+import { bytes, count, date, duration, latency, nodeName, plural } from "../lib/format.js";
 import { html } from "../lib/ui.js";
 import { Checks, withStatus } from "../parts/health.js";
-import { Badge, Facts, Meter, Name } from "../parts/widgets.js";
+import { Badge, Card, Facts, Meter, Name, Table } from "../parts/widgets.js";
 
-const TONES = { healthy: "good", rebalancing: "good", warning: "warning", draining: "warning" };
+const TONES = {
+  healthy: "good",
+  rebalancing: "good",
+  drained: "info",
+  warning: "warning",
+  draining: "warning",
+};
+
+const DISK_HEADINGS = [
+  "Node",
+  "Path",
+  "State",
+  "#Size",
+  "#Used",
+  "#Chunks",
+  "#I/O errors",
+  "#Corrupt",
+  "Last scrub",
+];
+/** A longer table would slow every refresh down. */
+const DISK_ROWS_MAX = 500;
 
 const toneOf = (state) => TONES[state] ?? "critical";
 
@@ -87,8 +107,43 @@ function Zone({ name, nodes, checks, me }) {
   </section>`;
 }
 
+function DiskRow({ node, disk }) {
+  const figure = (format, value) => html`<td class="number">${value === null ? "–" : format(value)}</td>`;
+  const never = disk.chunks === null ? "–" : "never";
+  return html`<tr>
+    <td>${nodeName(node)}</td>
+    <td class="wide"><${Name} of=${disk.path} />${disk.reason && html`<small><${Name} of=${disk.reason} /></small>`}</td>
+    <td>
+      ${
+        isDown(node)
+          ? html`<${Badge} tone="critical">node ${node.state}<//> <small>was ${disk.state}</small>`
+          : html`<${Badge} tone=${toneOf(disk.state)}>${disk.state}<//>`
+      }
+    </td>
+    ${figure(bytes, disk.total)}${figure(bytes, disk.used)}${figure(count, disk.chunks)}
+    ${figure(count, disk.io_errors)}${figure(count, disk.corrupt_chunks)}
+    <td>${disk.scrubbed ? date(disk.scrubbed) : never}</td>
+  </tr>`;
+}
+
+/** The table of `dfs disk ls`. The disks that need attention come first. */
+function Disks({ nodes }) {
+  const isFine = ({ node, disk }) =>
+    !isDown(node) && disk.state === "healthy" && !disk.io_errors && !disk.corrupt_chunks;
+  const rows = nodes.flatMap((node) => node.disks.map((disk) => ({ node, disk })));
+  const shown = rows.sort((a, b) => isFine(a) - isFine(b)).slice(0, DISK_ROWS_MAX);
+  const aside =
+    rows.length > shown.length && html`<small>${count(shown.length)} of ${count(rows.length)}</small>`;
+  return html`<${Card} title="Disks" aside=${aside}>
+    <${Table} label="Disks of all nodes" headings=${DISK_HEADINGS}>
+      ${shown.map(({ node, disk }) => html`<${DiskRow} node=${node} disk=${disk} />`)}
+    <//>
+  <//>`;
+}
+
 export const Nodes = withStatus(({ status, me }) => {
   const zone = ([name, nodes]) =>
     html`<${Zone} key=${name} name=${name} nodes=${nodes} checks=${status.checks} me=${me} />`;
-  return html`<div class="groups">${grouped(status.nodes, "zone").map(zone)}</div>`;
+  return html`<div class="groups">${grouped(status.nodes, "zone").map(zone)}</div>
+    <${Disks} nodes=${status.nodes} />`;
 });
