@@ -9,7 +9,7 @@ use crate::invariants;
 use crate::invariants::liveness::Liveness;
 use crate::nemesis::fault::clocks_agree;
 use crate::nemesis::kind::FaultKind;
-use crate::nemesis::operator::Operator;
+use crate::nemesis::operator::{Job, Operator};
 use crate::nemesis::schedule::{self, Schedule, Size};
 use crate::run::{HostLayout, RECOVERY_TIMEOUT, Run};
 use crate::workload::appends::Appends;
@@ -301,7 +301,11 @@ impl Run {
         }
         self.faulty_disks.clear();
         for (node, dir) in std::mem::take(&mut self.pulled_disks) {
-            self.cluster.node(node).replace_chunk_disk(dir);
+            let spare = format!("{dir}-spare");
+            self.cluster.node(node).create_chunk_dir(&spare);
+            if let Some(node) = self.cluster.id_of(node) {
+                self.operator.submit(Job::ReplaceDisk { node, dir, spare });
+            }
         }
         invariants::served::check(self)
     }

@@ -252,9 +252,9 @@ impl SimHost {
         at_once(SimDisks::erase(&self.disk, dir));
     }
 
-    /// Declares a chunk directory the replacement of the disk that was pulled.
-    pub fn replace_chunk_disk(&self, dir: &str) {
-        at_once(SimDisks::mark_replacement(&self.disk, dir));
+    /// Creates a directory for `dfs disk add`.
+    pub fn create_chunk_dir(&self, dir: &str) {
+        at_once(async { drop(self.disk.create_dir(Path::new(dir)).await) });
     }
 
     /// Clears all disk faults, and restores the normal latency and size.

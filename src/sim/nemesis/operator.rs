@@ -6,7 +6,7 @@ use crate::harness::connector::Connector;
 use dfs_client::{Client, admin};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, NodeId};
-use dfs_proto::MemberInfo;
+use dfs_proto::{DiskAction, DiskRequest, MemberInfo};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,6 +24,12 @@ pub enum Job {
     Remove(NodeId),
     /// Force the removal of every node except these.
     RemoveAllExcept(BTreeSet<NodeId>),
+    /// Replace a pulled disk. If its directory is not empty, use the spare one instead.
+    ReplaceDisk {
+        node: NodeId,
+        dir: &'static str,
+        spare: String,
+    },
     /// Start a scrub of all stored data.
     Scrub,
     /// Split this directory into its own shard.
@@ -139,6 +145,12 @@ impl Operator {
                     Err(error) => Err(error),
                 }
             }
+            Job::ReplaceDisk { node, dir, spare } => {
+                if state_of(&members(client).await?, *node).is_some() {
+                    replace_disk(client, *node, dir, spare).await?;
+                }
+                Ok(true)
+            }
             Job::Scrub => {
                 client.admin().call(admin::Scrub { now: true }).await?;
                 Ok(true)
@@ -157,6 +169,26 @@ impl Operator {
     fn note_removed(&self, node: NodeId) -> bool {
         self.0.lock().removed.insert(node);
         true
+    }
+}
+
+async fn replace_disk(client: &Client, node: NodeId, dir: &str, spare: &str) -> Result<()> {
+    let call = |path: &str, action| {
+        let path = path.to_owned();
+        let request = DiskRequest { path, action };
+        client.admin().call(admin::Disk { node, request })
+    };
+    let keeps_weight = true;
+    match call(dir, DiskAction::Add { keeps_weight }).await {
+        // The node has written there before it noticed, or a fault has kept files from being erased.
+        Err(error) if matches!(error.code, Code::Usage | Code::Conflict) => {}
+        added => return added.map(drop),
+    }
+    call(spare, DiskAction::Add { keeps_weight }).await?;
+    match call(dir, DiskAction::Drain { keeps_weight }).await {
+        // The response was lost, and the node has restarted since.
+        Err(error) if error.code == Code::NotFound => Ok(()),
+        drained => drained.map(drop),
     }
 }
 
