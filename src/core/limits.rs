@@ -226,7 +226,7 @@ pub const REQUEST_TOKENS_MAX: usize = 16;
 pub const WINDOW_BYTES_DEFAULT: u64 = 128 * MIB;
 /// Replicas below this size go into packs. One of this size may too, but it has an outboard, so it
 /// is read in pieces and counts as a large chunk in all budgets.
-pub const PACK_CHUNK_BYTES_MAX: u64 = MIB;
+pub const SMALL_CHUNK_BYTES_MAX: u64 = MIB;
 /// Chunk directories of one node. Each has up to 32 threads and an index of its own.
 pub const DISKS_MAX: usize = 64;
 /// Large chunks that a node writes concurrently. Each needs an open file and one buffer.

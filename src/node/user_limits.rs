@@ -21,7 +21,7 @@ use crate::user_limits::rates::{Bill, Cost, Rates};
 use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 use dfs_core::limits::{
     CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, NEW_SLOTS_PER_SECOND_MAX,
-    PACK_CHUNK_BYTES_MAX, SESSION_ROWS_MAX,
+    SESSION_ROWS_MAX, SMALL_CHUNK_BYTES_MAX,
 };
 use dfs_core::token_bucket::TokenBucket;
 use dfs_core::types::{GroupId, SessionId, SessionSlot};
@@ -136,7 +136,7 @@ impl Caller {
     ) -> Result<SemaphorePermit<'a>> {
         let permits = self.limits().map_or(admin_permits, |limits| &limits.writes);
         let permit = async {
-            if u64::from(len) < PACK_CHUNK_BYTES_MAX {
+            if u64::from(len) < SMALL_CHUNK_BYTES_MAX {
                 permits.small.acquire_many(len).await
             } else {
                 permits.large.acquire().await
@@ -274,8 +274,8 @@ mod tests {
     async fn a_user_gets_only_a_share_of_the_write_and_read_permits() {
         let bob = user();
         let eve = user();
-        let large = PACK_CHUNK_BYTES_MAX as u32;
-        let small_at_once = (CHUNKS_QUEUED_BYTES_MAX / PACK_CHUNK_BYTES_MAX) as usize;
+        let large = SMALL_CHUNK_BYTES_MAX as u32;
+        let small_at_once = (CHUNKS_QUEUED_BYTES_MAX / SMALL_CHUNK_BYTES_MAX) as usize;
         let admin = Caller::first_admin();
         let shared = WritePermits::default();
         let sizes = [(large, CHUNK_WRITERS_MAX), (large - 1, small_at_once)];

@@ -13,7 +13,7 @@ use crate::transfer::memory::MemoryPermit;
 use crate::version::{OpenVersion, PlacedExtent};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::{GROUP_BYTES, KIB, MIB, PACK_CHUNK_BYTES_MAX};
+use dfs_core::limits::{GROUP_BYTES, KIB, MIB, SMALL_CHUNK_BYTES_MAX};
 use dfs_core::types::ChunkHash;
 use dfs_env::Env;
 use futures::future::{self, BoxFuture, FutureExt};
@@ -199,7 +199,7 @@ impl OrderedRead {
             .take_if(|check| piece.is_file(version.file.size, check.expected));
         if matches!(piece.source, PieceSource::Hole) {
             piece = self.cut(extent, HOLE_BYTES_MAX);
-        } else if piece.len() > PACK_CHUNK_BYTES_MAX {
+        } else if piece.len() > SMALL_CHUNK_BYTES_MAX {
             // Smaller ones are not cut, because a node may read a packed chunk as a whole.
             piece = self.cut(extent, self.window.piece_bytes());
         }

@@ -7,7 +7,7 @@ use crate::chunk::component::Chunks;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Invalid, Reason, Result};
-use dfs_core::limits::{GROUP_BYTES, PACK_CHUNK_BYTES_MAX, RANGES_BYTES_MAX};
+use dfs_core::limits::{GROUP_BYTES, RANGES_BYTES_MAX, SMALL_CHUNK_BYTES_MAX};
 use dfs_core::types::{ChunkRange, FragmentId};
 use dfs_net::Stream;
 use dfs_proto::call::FragmentHead;
@@ -359,7 +359,7 @@ async fn send_rejection(stream: &mut Stream, code: Code, why: &[u8]) -> Result<O
 /// `busy` if the peer leaves too much data unread for too long.
 async fn wait_for_budget(stream: &mut Stream, bytes: u64) -> Result<usize> {
     // A small chunk is read in full, a large one in pieces.
-    let buffered = if bytes < PACK_CHUNK_BYTES_MAX {
+    let buffered = if bytes < SMALL_CHUNK_BYTES_MAX {
         bytes as usize
     } else {
         PIECE_BYTES
@@ -381,7 +381,7 @@ async fn wait_for_budget(stream: &mut Stream, bytes: u64) -> Result<usize> {
 async fn read_owned(reader: &ChunkReader, range: Range<u64>) -> Result<Bytes> {
     let bytes = reader.read(range).await?;
     let len = reader.fragment_len();
-    if bytes.len() < PIECE_BYTES.min(len as usize) && len <= PACK_CHUNK_BYTES_MAX {
+    if bytes.len() < PIECE_BYTES.min(len as usize) && len <= SMALL_CHUNK_BYTES_MAX {
         return Ok(Bytes::copy_from_slice(&bytes));
     }
     Ok(bytes)
@@ -426,7 +426,7 @@ impl PieceReader {
     ) -> Result<PieceReader> {
         // A chunk reader buffers all of a small chunk. Without the budget for that, read the chunk
         // again for each piece.
-        let may_buffer = piece_bytes_max == PIECE_BYTES || read.len() >= PACK_CHUNK_BYTES_MAX;
+        let may_buffer = piece_bytes_max == PIECE_BYTES || read.len() >= SMALL_CHUNK_BYTES_MAX;
         if read.range.start == 0 && may_buffer {
             let reader = read.open(store).await?;
             if reader.fragment_len() == read.len() {
@@ -488,7 +488,7 @@ mod tests {
         let engine = handles.engine(Path::new("/node/index"));
         let store = ChunkStore::open(env, Path::new("/node"), engine);
         let store = ChunkDisks::new(Path::new("/node"), store.await.unwrap());
-        for len in [100_000, PACK_CHUNK_BYTES_MAX as usize + 100_000] {
+        for len in [100_000, SMALL_CHUNK_BYTES_MAX as usize + 100_000] {
             let bytes: Bytes = (0..len).map(|at| (at / 7) as u8).collect();
             let fragment = FragmentId::from(ChunkHash::of(&bytes));
             let mut writer = store

@@ -15,7 +15,7 @@ use crate::user_limits::rates::Bill;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
+use dfs_core::limits::SMALL_CHUNK_BYTES_MAX;
 use dfs_core::types::{ChunkRange, FeatureLevel};
 use dfs_net::{Incoming, Peer, Stream};
 use dfs_proto::call::client::PutChunk;
@@ -364,7 +364,7 @@ impl Node {
         };
         let sending = self.chunks.send_to_client(range, verification, &mut stream);
         let failure = sending.await?;
-        if failure.is_none() && u64::from(range.len) >= PACK_CHUNK_BYTES_MAX {
+        if failure.is_none() && u64::from(range.len) >= SMALL_CHUNK_BYTES_MAX {
             // In a task of its own, so that a client that has gone does not delay a shutdown.
             let linger = Box::pin(stream.split().0.linger());
             self.env.spawn.spawn("deliver chunk", linger);

@@ -4,7 +4,7 @@ use crate::OnFatal;
 use crate::chunks::layout::OUTBOARD_CHUNK_BYTES_MAX;
 use dfs_core::limits::{
     CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, GROUP_BYTES, MIB,
-    PACK_CHUNK_BYTES_MAX,
+    SMALL_CHUNK_BYTES_MAX,
 };
 use dfs_core::types::FragmentId;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ pub struct ChunkOptions {
 impl Default for ChunkOptions {
     fn default() -> Self {
         ChunkOptions {
-            pack_chunk_bytes_max: PACK_CHUNK_BYTES_MAX,
+            pack_chunk_bytes_max: SMALL_CHUNK_BYTES_MAX,
             pack_outboard_above_bytes: 4 * GROUP_BYTES,
             chunk_bytes_max: CHUNK_BYTES_MAX,
             pack_bytes_max: 128 * MIB,

@@ -5,7 +5,7 @@
 //! out, and that must not stop other transfers.
 
 use bytes::Bytes;
-use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
+use dfs_core::limits::SMALL_CHUNK_BYTES_MAX;
 use dfs_core::types::Redundancy;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The least memory for one upload. Smaller chunks would go into packs, which are not made for bulk
 /// data. If a share is too small to give each upload this much, they take turns.
-pub(super) const SHARE_BYTES_MIN: u64 = PACK_CHUNK_BYTES_MAX;
+pub(super) const SHARE_BYTES_MIN: u64 = SMALL_CHUNK_BYTES_MAX;
 /// The smallest buffer that is reused. The allocator already caches smaller ones.
 const POOLED_BYTES_MIN: usize = 256 << 10;
 
