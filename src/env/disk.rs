@@ -11,6 +11,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -44,8 +45,15 @@ pub trait DiskFile: Send + Sync {
     /// Reads up to `len` bytes at `offset`; fewer only at the end of the file.
     fn read_at(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>>;
     /// Like `read_at`, for bytes that will not be read again soon. They do not stay in the page cache.
+    /// If the file system has direct I/O, they do not come from it either.
     fn read_once(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
         self.read_at(offset, len)
+    }
+    /// Starts to read a range into the page cache, in one run that no other read-ahead on this disk
+    /// interrupts. Only a hint: the reads of the range report any error.
+    fn read_ahead(&self, range: Range<u64>) -> BoxFuture<'_, ()> {
+        let _ = range;
+        Box::pin(async {})
     }
     /// Writes all parts consecutively, starting at `offset`.
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>>;
@@ -104,4 +112,10 @@ pub trait Disk: Send + Sync + 'static {
     fn space<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Space>>;
     /// Returns whether a file or directory exists.
     fn exists<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<bool>>;
+    /// Returns whether each request to the disk of a directory costs milliseconds, as on a hard disk;
+    /// false if that is unknown. It may measure the disk, so call it before the disk is busy.
+    fn seeks<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, bool> {
+        let _ = dir;
+        Box::pin(async { false })
+    }
 }

@@ -5,13 +5,15 @@
 //! discarded.
 
 use crate::disk::{Disk, DiskFile, OpenMode, Space};
-use crate::real::file;
 use crate::real::pool::{Pool, abort_process};
+use crate::real::{file, seeks};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -22,8 +24,6 @@ const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
 /// Below this, the copy into the page cache costs less than a separate wait for the device.
 const DIRECT_BYTES_MIN: usize = 128 << 10;
-/// A first read waits for the device in any case. This is what a random read of a chunk asks for.
-const DIRECT_READ_BYTES_MIN: usize = 64 << 10;
 
 /// The node's file system.
 pub struct RealDisk {
@@ -37,6 +37,8 @@ pub(super) struct Pools {
     pub(super) log: Pool,
     /// Runs `write_bulk_sync`, so that neither log appends nor reads queue behind it.
     pub(super) bulk: Pool,
+    /// Held while the requests of one read-ahead are queued, so that they reach the disk in a row.
+    reading_ahead: Arc<Mutex<()>>,
 }
 
 impl RealDisk {
@@ -48,6 +50,7 @@ impl RealDisk {
                 disk: Pool::new("dfs-disk", disk_threads, abort_process),
                 log: Pool::new("dfs-log", log_threads, abort_process),
                 bulk: Pool::new("dfs-bulk", disk_threads, abort_process),
+                reading_ahead: Arc::default(),
             }),
         }
     }
@@ -138,6 +141,11 @@ impl Disk for RealDisk {
     fn exists<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<bool>> {
         self.run(path, |path| path.try_exists())
     }
+
+    fn seeks<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, bool> {
+        let found = self.run(dir, |dir| Ok(seeks::disk_seeks(dir)));
+        found.map(|found| found.unwrap_or(false)).boxed()
+    }
 }
 
 fn open_file(path: &Path, mode: OpenMode) -> io::Result<File> {
@@ -212,15 +220,23 @@ impl DiskFile for RealFile {
 
     fn read_once(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
         self.run(move |file| {
-            if len >= DIRECT_READ_BYTES_MIN
-                && let Some(read) = file::read_direct(file, offset, len)
-            {
+            if let Some(read) = file::read_direct(file, offset, len)? {
                 return Ok(read);
             }
             let read = file::read(file, offset, len)?;
             file::drop_cache(file, offset, offset + read.len() as u64);
             Ok(read)
         })
+    }
+
+    fn read_ahead(&self, range: Range<u64>) -> BoxFuture<'_, ()> {
+        let reading_ahead = self.pools.reading_ahead.clone();
+        let started = self.run(move |file| {
+            let _alone = reading_ahead.lock();
+            file::read_ahead(file, range);
+            Ok(())
+        });
+        started.map(drop).boxed()
     }
 
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {

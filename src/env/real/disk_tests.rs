@@ -129,6 +129,8 @@ async fn a_read_past_the_page_cache_returns_any_range() {
             let read = file.read_once(at as u64, wanted).await.unwrap();
             let expected = content.slice(at.min(len)..(at + wanted).min(len));
             assert!(read == expected, "{wanted} bytes at {at}");
+            file.read_ahead(at as u64..(at + wanted) as u64).await;
+            assert!(file.read_at(at as u64, wanted).await.unwrap() == expected);
         }
     }
 }

@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, IoSlice};
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 
@@ -21,6 +22,8 @@ use std::os::unix::fs::OpenOptionsExt;
 const PARTS_MAX: usize = 1_024;
 /// A longer read is first clamped to the file's length, so that a bogus length is not allocated.
 const UNCHECKED_READ_MAX: usize = 1 << 20;
+/// Linux silently cuts a request for read-ahead to a limit of the device. This is its default.
+const READ_AHEAD_STEP_BYTES: usize = 128 << 10;
 /// Source buffer for writing zeros.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 /// Zero buffers per system call: 1 MiB in total.
@@ -28,12 +31,7 @@ const ZERO_PARTS: usize = 16;
 
 /// Reads up to `len` bytes at `offset`; fewer only at the end of the file.
 pub fn read(file: &File, offset: u64, len: usize) -> io::Result<Bytes> {
-    let len = if len > UNCHECKED_READ_MAX {
-        let left = file.metadata()?.len().saturating_sub(offset);
-        len.min(usize::try_from(left).unwrap_or(usize::MAX))
-    } else {
-        len
-    };
+    let len = plausible_len(file, offset, len)?;
     let mut out = Vec::with_capacity(len);
     while out.len() < len {
         let at = offset_after(offset, out.len())?;
@@ -48,26 +46,51 @@ pub fn read(file: &File, offset: u64, len: usize) -> io::Result<Bytes> {
     Ok(Bytes::from(out))
 }
 
-/// Reads exactly `len` bytes with `O_DIRECT`, which saves filling the page cache and copying from it.
-/// Returns `None` if that fails for any reason; [`read`] then gets the bytes or the error.
-pub fn read_direct(file: &File, offset: u64, len: usize) -> Option<Bytes> {
-    if len > UNCHECKED_READ_MAX || !offset.is_multiple_of(WRITE_ALIGN as u64) {
-        return None;
-    }
+/// Like [`read`] with `O_DIRECT`, which neither uses nor fills the page cache. Returns `None` if the
+/// file system cannot do that.
+pub fn read_direct(file: &File, offset: u64, len: usize) -> io::Result<Option<Bytes>> {
+    let len = plausible_len(file, offset, len)?;
     // Opening costs microseconds, and a cached descriptor would double the open files.
-    let direct = reopen_direct(file, OpenOptions::new().read(true))?;
-    let blocks_len = len.next_multiple_of(WRITE_ALIGN);
+    let Some(direct) = reopen_direct(file, OpenOptions::new().read(true)) else {
+        return Ok(None);
+    };
+    let skipped = (offset % WRITE_ALIGN as u64) as usize;
+    let blocks_len = (skipped + len).next_multiple_of(WRITE_ALIGN);
     let mut out = Vec::<u8>::with_capacity(blocks_len + WRITE_ALIGN);
     let start = out.as_ptr().align_offset(WRITE_ALIGN);
     out.resize(start, 0);
     let blocks = &mut out.spare_capacity_mut()[..blocks_len];
-    let (read, _) = rustix::io::pread(&direct, blocks, offset).ok()?;
-    if read.len() < len {
-        return None;
+    let read_len = match rustix::io::pread(&direct, blocks, offset - skipped as u64) {
+        Ok((read, _)) => read.len(),
+        // The page cache must not hide a bad sector.
+        Err(error @ (Errno::IO | Errno::NODATA | Errno::ILSEQ)) => return Err(error.into()),
+        Err(_) => return Ok(None),
+    };
+    // The file ends or the read was interrupted, which an ordinary read tells apart.
+    if read_len < skipped + len {
+        return Ok(None);
     }
-    // SAFETY: the kernel has written at least `len` bytes after the first `start`, which are zeros.
-    unsafe { out.set_len(start + len) };
-    Some(Bytes::from(out).slice(start..))
+    // SAFETY: the kernel has written `read_len` bytes after the first `start`, which are zeros.
+    unsafe { out.set_len(start + skipped + len) };
+    Ok(Some(Bytes::from(out).slice(start + skipped..)))
+}
+
+fn plausible_len(file: &File, offset: u64, len: usize) -> io::Result<usize> {
+    if len <= UNCHECKED_READ_MAX {
+        return Ok(len);
+    }
+    let left = file.metadata()?.len().saturating_sub(offset);
+    Ok(len.min(usize::try_from(left).unwrap_or(usize::MAX)))
+}
+
+/// Starts reads into the page cache for the pages of a range that are not there. Only a hint.
+pub fn read_ahead(file: &File, range: Range<u64>) {
+    // Whole pages, because the limit counts them.
+    let start = range.start - range.start % WRITE_ALIGN as u64;
+    for at in (start..range.end).step_by(READ_AHEAD_STEP_BYTES) {
+        let len = NonZeroU64::new((range.end - at).min(READ_AHEAD_STEP_BYTES as u64));
+        let _ = rustix::fs::fadvise(file, at, len, Advice::WillNeed);
+    }
 }
 
 /// Writes all parts consecutively and returns the end offset.

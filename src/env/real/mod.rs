@@ -5,7 +5,7 @@
 //! of `spawn` and `disk`, and `file` holds the system calls on an open file. `limits` checks the
 //! limits of the process, and `usage` measures what it uses.
 //! `mounts` reads the tables of file systems, and `procfs` the fields of files in `/proc`.
-//! `encryption` finds out whether a directory is encrypted.
+//! `encryption` finds out whether a directory is encrypted, and `seeks` whether it is on a hard disk.
 
 mod clock;
 mod disk;
@@ -19,6 +19,7 @@ pub mod mounts;
 mod pool;
 pub mod procfs;
 mod rng;
+mod seeks;
 mod spawn;
 pub mod usage;
 

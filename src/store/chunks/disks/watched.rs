@@ -7,8 +7,9 @@ use crate::chunks::disks::access::DISK_OPERATIONS_MAX;
 use crate::chunks::disks::stall::{DiskMonitor, OpClass};
 use bytes::Bytes;
 use dfs_env::{Disk, DiskFile, Env, OpenMode, Space};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -71,11 +72,7 @@ impl Health {
     {
         Box::pin(async move {
             let operation = self.monitor.start(class);
-            let result = if self.can_fail {
-                self.run_until_failed(start).await
-            } else {
-                start().await
-            };
+            let result = self.run_until_failed(start).await;
             operation.complete();
             result.inspect_err(|error| self.monitor.record_error(error))
         })
@@ -85,6 +82,9 @@ impl Health {
     where
         F: Future<Output = io::Result<T>>,
     {
+        if !self.can_fail {
+            return start().await;
+        }
         let mut failure = self.failure.subscribe();
         let failed = async move {
             // The sender outlives this call.
@@ -211,6 +211,12 @@ impl Disk for WatchedDisk {
         self.health
             .run(OpClass::Read, move || self.inner.exists(path))
     }
+
+    fn seeks<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, bool> {
+        let start = move || self.inner.seeks(dir).map(Ok);
+        let found = self.health.run(OpClass::Read, start);
+        found.map(|found| found.unwrap_or(false)).boxed()
+    }
 }
 
 struct WatchedFile {
@@ -227,6 +233,16 @@ impl DiskFile for WatchedFile {
     fn read_once(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
         self.health
             .run(OpClass::Read, move || self.inner.read_once(offset, len))
+    }
+
+    fn read_ahead(&self, range: Range<u64>) -> BoxFuture<'_, ()> {
+        // It is in flight while the disk's queue is full. But it may complete without the disk, so
+        // that is no progress.
+        Box::pin(async move {
+            let start = move || self.inner.read_ahead(range).map(Ok);
+            let _in_flight = self.health.monitor.start(OpClass::Read);
+            let _ = self.health.run_until_failed(start).await;
+        })
     }
 
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
