@@ -224,8 +224,8 @@ pub const REQUEST_TOKENS_MAX: usize = 16;
 
 /// Default bytes in flight per upload or download.
 pub const WINDOW_BYTES_DEFAULT: u64 = 128 * MIB;
-/// Replicas below this size go into packs. One of this size may too, but it has an outboard, so it
-/// is read in pieces and counts as a large chunk in all budgets.
+/// Chunks below this size are small: a node may read one as a whole, and budgets count its bytes. Any
+/// other is read in pieces, and counts as one large chunk.
 pub const SMALL_CHUNK_BYTES_MAX: u64 = MIB;
 /// Chunk directories of one node. Each has up to 32 threads and an index of its own.
 pub const DISKS_MAX: usize = 64;

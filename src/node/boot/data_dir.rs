@@ -326,6 +326,9 @@ fn core_options(settings: &ServerSettings) -> CoreOptions {
     options.flush.after = settings.flush_after;
     options.wal.cache_bytes = settings.memory.log_cache_bytes();
     options.wal.segment_bytes = settings.segment_bytes;
+    if let Some(bytes) = dfs_env::real::limits::current().memory_bytes {
+        options.chunks.page_cache_bytes = bytes;
+    }
     options
 }
 

@@ -1,30 +1,27 @@
 //! Checks the stored copy of one chunk, in full or quickly. Never modifies a chunk.
 
 use crate::chunks::core::Core;
-use crate::chunks::corruption::{Corruption, ReadFailure};
+use crate::chunks::corruption::ReadFailure;
 use crate::chunks::index::rows::Location;
+use crate::chunks::io::ReadPlan;
+use crate::chunks::layout::{RecordHeader, fragment_len};
 use dfs_core::error::{Code, Result};
+use dfs_core::limits::SMALL_CHUNK_BYTES_MAX;
 use dfs_core::types::FragmentId;
 use std::sync::Arc;
 
+/// Which records a quick check reads and verifies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReadRecords {
+    None,
+    /// Those of at most `SMALL_CHUNK_BYTES_MAX`.
+    Short,
+    All,
+}
+
 /// Verifies the data and outboard of one fragment as they are on disk now. Returns its length.
 pub(super) async fn verify(core: &Arc<Core>, id: FragmentId) -> Result<u64> {
-    if let Some(Location::File { encoding }) = core.index.get(id).await? {
-        // A cached file was verified when it was opened; evict it to read from disk again.
-        core.large.evict(id);
-        if let Ok(chunk) = core.large.open_uncached(id, encoding).await {
-            if chunk.outboard_corrupt {
-                let reason = "its outboard is corrupt, but its data is intact";
-                let corruption =
-                    Corruption::new(&chunk.data.path, encoding.stored_len.into(), reason);
-                return Err(core.report_corruption(id, corruption));
-            }
-            if chunk.data.footer.encoding != encoding {
-                core.large.reindex(&core.index, id).await?;
-            }
-        }
-    }
-    let handle = core.open_checked(id).await?;
+    let handle = core.open_checked(id, &ReadPlan::BACKGROUND).await?;
     let mut at = 0;
     while at < handle.len() {
         let end = handle.slice_end(at);
@@ -35,31 +32,39 @@ pub(super) async fn verify(core: &Arc<Core>, id: FragmentId) -> Result<u64> {
 }
 
 /// Returns the length of a chunk that is in the index and passes a quick check on disk, or `None`
-/// if it must be (re)written. A packed chunk is read and verified only if `read_small` is set.
+/// if it must be (re)written. A file must have its footer, and a long record its header.
 pub(super) async fn confirm(
     core: &Arc<Core>,
     id: FragmentId,
-    read_small: bool,
+    read: ReadRecords,
 ) -> Result<Option<u64>> {
     let Some(location) = core.usable_location(id).await? else {
         return Ok(None);
     };
-    // Assume that a pack that can be opened still has its records.
-    if !read_small
-        && let Location::Pack { address, .. } = location
-        && core.packs.file(address.pack).await.is_ok()
-    {
+    let Location::Pack { address, encoding } = location else {
+        return confirm_file(core, id, location).await;
+    };
+    let is_short = u64::from(fragment_len(id, encoding.chunk_len)) <= SMALL_CHUNK_BYTES_MAX;
+    let header = RecordHeader::at(address, id, encoding);
+    let suffices = match read {
+        // Assume that a pack that can be opened still has its records.
+        ReadRecords::None if is_short => core.packs.file(address.pack).await.is_ok(),
+        ReadRecords::None | ReadRecords::Short if !is_short => core.packs.has_record(&header).await,
+        _ => false,
+    };
+    if suffices {
         return Ok(Some(location.chunk_len()));
     }
-    let Location::File { encoding } = location else {
-        return match core.open_checked(id).await {
-            Err(error) if matches!(error.code, Code::Corrupt | Code::NotFound) => Ok(None),
-            opened => opened.map(|_| Some(location.chunk_len())),
-        };
-    };
+    match core.open_checked(id, &ReadPlan::default()).await {
+        Err(error) if matches!(error.code, Code::Corrupt | Code::NotFound) => Ok(None),
+        opened => opened.map(|_| Some(location.chunk_len())),
+    }
+}
+
+async fn confirm_file(core: &Core, id: FragmentId, location: Location) -> Result<Option<u64>> {
     let corruption = match core.large.check_footer(id).await {
         Ok(stored) => {
-            if stored != encoding {
+            if stored != location.encoding() {
                 core.large.reindex(&core.index, id).await?;
             }
             return Ok(Some(stored.chunk_len.into()));

@@ -1,18 +1,18 @@
-//! The state that the chunk store's handles and tasks share, and the read path for both packed and
-//! large chunks.
+//! The state that the chunk store's handles and tasks share, and the read path for both records
+//! and files.
 
 use crate::chunks::corruption::{Corruption, ReadFailure};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::Index;
-use crate::chunks::index::rows::{Location, RecordAddress};
+use crate::chunks::index::rows::Location;
+use crate::chunks::io::{DiskIo, PlannedReads, ReadPlan};
 use crate::chunks::large::LargeFiles;
-use crate::chunks::large::file::LargeChunk;
-use crate::chunks::layout::{self, Codec, Encoding, Tombstone};
+use crate::chunks::large::file::{LargeChunk, Place};
+use crate::chunks::layout::{self, Encoding, RecordHeader, Tombstone};
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::pack::files::{ActivePack, Packs};
 use crate::chunks::pack::ops::{Op, Put};
-use crate::chunks::pack::ranges::{OutboardCache, PackedChunk};
-use crate::chunks::pack::record;
+use crate::chunks::pack::record::{self, VerifiedRecord};
 use crate::chunks::quarantine::Quarantine;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
@@ -33,7 +33,7 @@ pub(super) struct Core {
     pub guard: Arc<FailStop>,
     pub index: Index,
     pub packs: Packs,
-    pub outboards: OutboardCache,
+    pub io: Arc<DiskIo>,
     pub large: LargeFiles,
     pub quarantine: Quarantine,
     /// Notified when a pack may have become eligible for compaction.
@@ -49,53 +49,41 @@ pub(super) struct Core {
     pub stuck_packs: tokio::sync::Mutex<HashMap<u64, u32>>,
     /// Memory budget for small chunks, one permit per byte.
     pub queued_bytes: Arc<Semaphore>,
+    /// The same for other records and for long writes. It is never awaited.
+    pub buffer_bytes: Arc<Semaphore>,
 }
 
-/// A chunk opened for reading: the verified bytes of a small one, a record with an outboard, or the
-/// file of a large one.
+/// A fragment opened for reading: all of its verified bytes, or one with an outboard.
 pub(super) enum ChunkHandle {
-    Small(Bytes, Encoding),
-    Packed(PackedChunk),
-    Large(Arc<LargeChunk>),
+    Small(VerifiedRecord, Encoding),
+    Large(Arc<LargeChunk>, PlannedReads),
 }
 
 impl ChunkHandle {
     /// Returns the uncompressed bytes of the fragment.
     pub fn len(&self) -> u64 {
         match self {
-            ChunkHandle::Small(bytes, _) => bytes.len() as u64,
-            ChunkHandle::Packed(chunk) => chunk.encoding.chunk_len.into(),
-            ChunkHandle::Large(chunk) => chunk.data.footer.fragment_len(),
+            ChunkHandle::Small(record, _) => record.fragment.len() as u64,
+            ChunkHandle::Large(chunk, _) => chunk.data.footer.fragment_len(),
         }
     }
 
     pub fn encoding(&self) -> Encoding {
         match self {
             ChunkHandle::Small(_, encoding) => *encoding,
-            ChunkHandle::Packed(chunk) => chunk.encoding,
-            ChunkHandle::Large(chunk) => chunk.data.footer.encoding,
+            ChunkHandle::Large(chunk, _) => chunk.data.footer.encoding,
         }
     }
 
     /// Returns the end of the slice that contains `offset`. A slice is read and verified at once.
     pub fn slice_end(&self, offset: u64) -> u64 {
         match self {
-            ChunkHandle::Small(..) | ChunkHandle::Packed(_) => self.len(),
-            ChunkHandle::Large(chunk) => (offset + 1)
+            ChunkHandle::Small(..) => self.len(),
+            ChunkHandle::Large(chunk, _) => (offset + 1)
                 .next_multiple_of(chunk.data.slice_bytes)
                 .min(self.len()),
         }
     }
-}
-
-/// The data of a pack record as it is stored, and uncompressed.
-pub(super) struct VerifiedRecord {
-    pub stored: Bytes,
-    pub chunk: Bytes,
-    /// Computed from the data; empty unless the codec has one.
-    pub outboard: Bytes,
-    /// The stored outboard differs from the computed one.
-    outboard_corrupt: bool,
 }
 
 impl Core {
@@ -172,26 +160,29 @@ impl Core {
 
     /// Returns true if the copy is quarantined or unverified, or its pack cannot be opened.
     pub fn is_unusable(&self, id: &FragmentId, location: &Location) -> bool {
-        let unopenable = match location {
-            Location::Pack { address, .. } => self.packs.is_unopenable(address.pack),
-            Location::File { .. } => false,
-        };
+        let unopenable = (location.pack()).is_some_and(|pack| self.packs.is_unopenable(pack));
         unopenable || self.quarantine.contains(id) || self.quarantine.is_unverified(id)
     }
 
     /// Opens a chunk and verifies its outboard. Reads and verifies a record that has none.
-    pub async fn open_chunk(&self, id: FragmentId) -> Result<ChunkHandle> {
-        self.open_with(id, false).await
+    pub async fn open_chunk(&self, id: FragmentId, plan: &ReadPlan) -> Result<ChunkHandle> {
+        self.open_with(id, plan, false).await
     }
 
-    /// Like [`Core::open_chunk`], but verifies all of a record as it is on disk now.
-    pub async fn open_checked(&self, id: FragmentId) -> Result<ChunkHandle> {
-        self.open_with(id, true).await
+    /// Like [`Core::open_chunk`], but relies on nothing that was verified earlier, verifies all of a
+    /// record, and fails if only the outboard is corrupt.
+    pub async fn open_checked(&self, id: FragmentId, plan: &ReadPlan) -> Result<ChunkHandle> {
+        self.open_with(id, plan, true).await
     }
 
-    async fn open_with(&self, id: FragmentId, checks_record: bool) -> Result<ChunkHandle> {
+    async fn open_with(
+        &self,
+        id: FragmentId,
+        plan: &ReadPlan,
+        is_check: bool,
+    ) -> Result<ChunkHandle> {
         for _ in 0..MOVES_FOLLOWED_MAX {
-            let location = if checks_record {
+            let location = if is_check {
                 self.index.get(id).await?
             } else {
                 self.index.get_cached(id).await?
@@ -199,13 +190,10 @@ impl Core {
             let Some(location) = location else {
                 return Err(Error::not_found(format!("chunk {id} is not on this node")));
             };
-            let handle = match location {
-                Location::Pack { address, encoding } => {
-                    self.open_record(address, encoding, id, checks_record).await
-                }
-                Location::File { encoding } => {
-                    self.large.open(id, encoding).await.map(ChunkHandle::Large)
-                }
+            let handle = if is_check {
+                self.check_at(id, location, plan).await
+            } else {
+                self.open_at(id, location, plan).await
             };
             match handle {
                 Ok(handle) => return Ok(handle),
@@ -228,27 +216,88 @@ impl Core {
         )
     }
 
+    async fn open_at(
+        &self,
+        id: FragmentId,
+        location: Location,
+        plan: &ReadPlan,
+    ) -> Result<ChunkHandle, ReadFailure> {
+        let reads = self.io.reads(id, plan);
+        if let Some(chunk) = self.large.open.get(id, location) {
+            return Ok(ChunkHandle::Large(chunk, reads));
+        }
+        let chunk = Arc::new(match location {
+            Location::File { encoding } => self.large.open_chunk(id, encoding, &reads).await?,
+            Location::Pack { address, encoding } => {
+                let header = RecordHeader::at(address, id, encoding);
+                if !encoding.codec.has_outboard() {
+                    let record = self.read_record(header, plan).await?;
+                    return Ok(ChunkHandle::Small(record, encoding));
+                }
+                self.open_record(header, &reads).await?
+            }
+        });
+        self.large.open.insert(id, location, chunk.clone());
+        // Compaction may have removed the pack and evicted its records meanwhile.
+        if (location.pack()).is_some_and(|pack| self.index.row(pack).is_none()) {
+            self.large.open.evict(id);
+        }
+        Ok(ChunkHandle::Large(chunk, reads))
+    }
+
+    async fn check_at(
+        &self,
+        id: FragmentId,
+        location: Location,
+        plan: &ReadPlan,
+    ) -> Result<ChunkHandle, ReadFailure> {
+        let reason = "its outboard is corrupt, but its data is intact";
+        let encoding = location.encoding();
+        if let Location::Pack { address, .. } = location {
+            let header = RecordHeader::at(address, id, encoding);
+            let record = self.read_record(header, plan).await?;
+            if record.outboard_corrupt {
+                return Err(self.packs.corruption(&header, reason).into());
+            }
+            return Ok(ChunkHandle::Small(record, encoding));
+        }
+        // The open file may no longer be the one at its path.
+        self.large.open.evict(id);
+        let reads = self.io.reads(id, plan);
+        let chunk = self.large.open_chunk(id, encoding, &reads).await?;
+        if chunk.outboard_corrupt {
+            return Err(chunk.data.corrupt_hashes(reason).into());
+        }
+        if chunk.data.footer.encoding != encoding {
+            let reindexed = self.large.reindex(&self.index, id).await;
+            reindexed.map_err(ReadFailure::Other)?;
+        }
+        Ok(ChunkHandle::Large(Arc::new(chunk), reads))
+    }
+
+    /// Opens a record with an outboard. Its header proves that the offsets are those of this chunk.
     async fn open_record(
         &self,
-        address: RecordAddress,
-        encoding: Encoding,
-        id: FragmentId,
-        checks_record: bool,
-    ) -> Result<ChunkHandle, ReadFailure> {
-        if encoding.codec == Codec::Outboard && !checks_record {
-            let opening = PackedChunk::open(&self.packs, &self.outboards, address, encoding, id);
-            // If the outboard is corrupt, the hash still verifies the entire chunk.
-            if let Some(chunk) = opening.await? {
-                return Ok(ChunkHandle::Packed(chunk));
-            }
-        }
-        let record = self.read_record(address, encoding, id).await?;
-        if checks_record && record.outboard_corrupt {
-            let path = self.packs.path(address.pack);
-            let reason = "its outboard is corrupt, but its data is intact";
-            return Err(Corruption::new(&path, address.offset, reason).into());
-        }
-        Ok(ChunkHandle::Small(record.chunk, encoding))
+        header: RecordHeader,
+        reads: &PlannedReads,
+    ) -> Result<LargeChunk, ReadFailure> {
+        let packs = &self.packs;
+        let file = packs.file_of(header.address()).await?;
+        let data = header.data_range();
+        let run = header.offset..data.end.min(data.start + reads.leading_bytes());
+        reads.prefetch(&*file, run).await;
+        let head = packs.read_raw(&*file, &header, data.start, reads).await?;
+        let hashes = record::hashes_in(&header, &head);
+        let hashes = hashes.map_err(|reason| packs.corruption(&header, reason))?;
+        let place = Place {
+            path: packs.path(header.pack),
+            file,
+            data_offset: data.start,
+            hashes_offset: header.offset + layout::HEADER_BYTES,
+        };
+        let footer = layout::record_footer(header.id, header.encoding);
+        let data = self.large.data_at(place, footer);
+        Ok(LargeChunk::open(data, reads, &hashes, false).await?)
     }
 
     /// Reads a range of an opened chunk. The range must be within bounds.
@@ -261,18 +310,17 @@ impl Core {
         // Invariant 2: the hash does not cover what follows the data in its file.
         assert!(range.end <= handle.len());
         match handle {
-            ChunkHandle::Small(bytes, _) => {
-                Ok(bytes.slice(range.start as usize..range.end as usize))
+            ChunkHandle::Small(record, _) => {
+                let range = range.start as usize..range.end as usize;
+                Ok(record.fragment.slice(range))
             }
             _ if range.is_empty() => Ok(Bytes::new()),
-            ChunkHandle::Packed(chunk) => {
-                let read = chunk.read(&self.env, range).await;
-                read.map_err(|corruption| self.report_corruption(id, corruption))
+            ChunkHandle::Large(chunk, reads) => {
+                chunk.read(reads, range).await.map_err(|corruption| {
+                    self.large.open.evict(id);
+                    self.report_corruption(id, corruption)
+                })
             }
-            ChunkHandle::Large(chunk) => chunk.read(range).await.map_err(|corruption| {
-                self.large.evict(id);
-                self.report_corruption(id, corruption)
-            }),
         }
     }
 
@@ -284,29 +332,19 @@ impl Core {
         Corruption::new(&path, offset, "the file is missing")
     }
 
-    /// Reads and verifies one record of a pack.
+    /// Reads all of a record at once, and verifies it.
     pub async fn read_record(
         &self,
-        address: RecordAddress,
-        encoding: Encoding,
-        id: FragmentId,
+        header: RecordHeader,
+        plan: &ReadPlan,
     ) -> Result<VerifiedRecord, ReadFailure> {
-        let data_offset = layout::record_data_offset(address.offset, encoding);
-        let before_data = data_offset - address.offset - layout::HEADER_BYTES;
-        let len = before_data + u64::from(encoding.stored_len);
-        let read = self.packs.read_raw(address, encoding, id, len).await?;
-        let stored = read.slice(before_data as usize..);
-        let decoded = record::decode(&self.env, stored.clone(), encoding, id.chunk.hash).await;
-        if let Some((chunk, outboard)) = decoded {
-            return Ok(VerifiedRecord {
-                stored,
-                chunk,
-                outboard_corrupt: !read.starts_with(&outboard),
-                outboard,
-            });
-        }
-        let path = self.packs.path(address.pack);
-        Err(Corruption::new(&path, address.offset, "the data does not match its hash").into())
+        let packs = &self.packs;
+        let file = packs.file_of(header.address()).await?;
+        let reads = self.io.reads(header.id, plan);
+        let end = header.data_range().end;
+        let bytes = packs.read_raw(&*file, &header, end, &reads).await?;
+        let decoded = record::decode(&self.env, header, bytes).await;
+        Ok(decoded.map_err(|reason| packs.corruption(&header, reason))?)
     }
 
     /// Quarantines the copy, logs the corruption once and returns the error for it.

@@ -1,6 +1,5 @@
-//! Computes chunk hashes and steps through them in order.
+//! Steps through chunk hashes in order, and chooses the thread that computes them.
 
-use bytes::Bytes;
 use dfs_core::types::{ChunkHash, FragmentId};
 use dfs_env::Env;
 use std::collections::BTreeMap;
@@ -65,9 +64,4 @@ pub(super) async fn run_zstd<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     run_hashing(env, bytes * 8, work).await
-}
-
-/// Computes the hash of a chunk.
-pub(super) async fn hash_of(env: &Env, data: Bytes) -> ChunkHash {
-    run_hashing(env, data.len(), move || ChunkHash::of(&data)).await
 }

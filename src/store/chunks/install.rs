@@ -1,7 +1,7 @@
 //! Makes a finished chunk file the stored copy of its chunk. Called by the writer and by recovery.
 //!
-//! A chunk at the size limit of packs may be a record or a file. A file replaces a record, but a
-//! record never replaces a file, so the file wins if a crash leaves both.
+//! A fragment that fits a pack gets a file if memory is short, so it may be either. A file replaces
+//! a record, but a record never replaces a file, so the file wins if a crash leaves both.
 
 use crate::chunks::core::Core;
 use crate::chunks::index::batch::IndexBatch;
@@ -37,6 +37,13 @@ impl Core {
             appending = Some(self.appending.lock().await);
             self.guard.check()?;
             before = index.get(id).await?;
+        }
+        // A concurrent write has just appended a compressed copy.
+        if let Some(record @ Location::Pack { .. }) = before
+            && record.encoding().compression() > encoding.compression()
+            && !self.is_unusable(&id, &record)
+        {
+            return self.large.uninstall(id).await;
         }
         let has_stale_row = index.has_unflushed_removal(id)
             || before.is_some_and(|before| before != Location::File { encoding });

@@ -2,9 +2,10 @@
 //! `docs/reference/formats.md` shows them. Decoders accept any bytes and return `None` for invalid
 //! input.
 
-use dfs_core::limits::{CHUNK_BYTES_MAX, GROUP_BYTES};
+use dfs_core::limits::{CHUNK_BYTES_MAX, GROUP_BYTES, MIB};
 use dfs_core::types::{ChunkHash, ChunkId, Compression, FragmentId, FragmentLayout, Redundancy};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// Records and the data area begin at multiples of this.
 pub const ALIGN: u64 = 64;
@@ -14,14 +15,18 @@ pub const HEADER_BYTES: u64 = 64;
 pub const TOMBSTONE_BYTES: u64 = 8;
 /// Format of packs and chunk files written by this build.
 pub const FORMAT: u32 = 1;
-/// Most groups in a record with an outboard. Part of the format.
-const RECORD_GROUPS_MAX: u64 = 16;
-/// Bytes after the header of such a record that are kept for the outboard: 32 for each group.
-const RECORD_OUTBOARD_BYTES: u64 = RECORD_GROUPS_MAX * 32;
-/// The longest chunk in such a record, because clients verify ranges in groups of `GROUP_BYTES`.
-pub const OUTBOARD_CHUNK_BYTES_MAX: u64 = RECORD_GROUPS_MAX * GROUP_BYTES;
-/// Its data begins at a multiple of this, so that it can be written directly. Part of the format.
-const OUTBOARD_DATA_ALIGN: u64 = 4_096;
+/// Bytes of one chaining value of an outboard.
+pub const VALUE_BYTES: usize = 32;
+/// Bytes of one entry of a frame table.
+pub const FRAME_ENTRY_BYTES: usize = 4;
+/// The longest fragment in a record, which is written and scrubbed as a whole. Part of the format.
+pub const RECORD_FRAGMENT_BYTES_MAX: u64 = 4 * MIB;
+/// Groups of a packed replica, unless they would exceed `GROUP_BYTES`. Part of the format.
+const RECORD_GROUPS: u64 = 16;
+/// Uncompressed data with an outboard is aligned to this for direct writes. Part of the format.
+const RECORD_DATA_ALIGN: u64 = 4_096;
+/// Data of at most this many bytes is not, because the padding would exceed 1.6 %.
+const UNALIGNED_DATA_BYTES_MAX: u32 = 256 << 10;
 /// The smallest group: one leaf of BLAKE3.
 const GROUP_BYTES_MIN: u64 = 1_024;
 
@@ -40,8 +45,35 @@ pub enum Codec {
     /// Compression was requested, but saved too little, so the data is not compressed.
     Incompressible = 1,
     Zstd = 2,
-    /// Not compressed, and preceded by its outboard. Only in packs.
+    /// The same three, preceded by the hashes that follow the data in a chunk file. Only in packs.
     Outboard = 3,
+    OutboardIncompressible = 4,
+    OutboardZstd = 5,
+}
+
+impl Codec {
+    /// Returns whether this is the codec of a record that can be read in parts.
+    pub fn has_outboard(self) -> bool {
+        self != self.in_file()
+    }
+
+    /// Returns the codec of a chunk file with the same data.
+    pub fn in_file(self) -> Codec {
+        match self {
+            Codec::Off | Codec::Outboard => Codec::Off,
+            Codec::Incompressible | Codec::OutboardIncompressible => Codec::Incompressible,
+            Codec::Zstd | Codec::OutboardZstd => Codec::Zstd,
+        }
+    }
+
+    /// Returns the codec of a record with the data and the hashes of a chunk file.
+    pub fn with_outboard(self) -> Codec {
+        match self {
+            Codec::Off | Codec::Outboard => Codec::Outboard,
+            Codec::Incompressible | Codec::OutboardIncompressible => Codec::OutboardIncompressible,
+            Codec::Zstd | Codec::OutboardZstd => Codec::OutboardZstd,
+        }
+    }
 }
 
 /// How a fragment is stored.
@@ -66,16 +98,10 @@ impl Encoding {
 
     /// Returns the compression that the writer requested.
     pub fn compression(self) -> Compression {
-        match self.codec {
-            Codec::Off | Codec::Outboard => Compression::Off,
-            Codec::Incompressible | Codec::Zstd => Compression::Zstd,
+        match self.codec.in_file() {
+            Codec::Off => Compression::Off,
+            _ => Compression::Zstd,
         }
-    }
-
-    /// Returns the bytes of a group in a record with an outboard.
-    pub fn record_group_bytes(self) -> u64 {
-        let share = u64::from(self.chunk_len).div_ceil(RECORD_GROUPS_MAX);
-        share.next_power_of_two().max(GROUP_BYTES_MIN)
     }
 
     fn is_valid_for(self, id: FragmentId) -> bool {
@@ -83,11 +109,19 @@ impl Encoding {
             return false;
         }
         let len = fragment_len(id, self.chunk_len);
-        match self.codec {
-            Codec::Off | Codec::Incompressible => self.stored_len == len,
+        match self.codec.in_file() {
             Codec::Zstd => self.stored_len < len,
-            Codec::Outboard => self.stored_len == len && u64::from(len) <= OUTBOARD_CHUNK_BYTES_MAX,
+            _ => self.stored_len == len,
         }
+    }
+}
+
+/// Returns the bytes of a chunk's chaining values: one per group, or none if it has only one group.
+pub fn outboard_bytes(len: u64, group_bytes: u64) -> usize {
+    if len <= group_bytes {
+        0
+    } else {
+        len.div_ceil(group_bytes) as usize * VALUE_BYTES
     }
 }
 
@@ -174,29 +208,50 @@ pub struct RecordHeader {
     pub pack: u64,
     /// Offset of the header in the pack; a multiple of [`ALIGN`].
     pub offset: u64,
-    /// Always a replica.
     pub id: FragmentId,
     pub encoding: Encoding,
 }
 
+/// Returns the footer that a chunk file would have with the data and the hashes of a record.
+pub fn record_footer(id: FragmentId, mut encoding: Encoding) -> Footer {
+    let share = u64::from(encoding.chunk_len).div_ceil(RECORD_GROUPS);
+    let group_bytes = share.next_power_of_two();
+    encoding.codec = encoding.codec.in_file();
+    Footer {
+        id,
+        encoding,
+        group_bytes: group_bytes.clamp(group_bytes_min(id), GROUP_BYTES) as u32,
+    }
+}
+
 /// Returns where the data begins in a record whose header is at `offset`.
-pub fn record_data_offset(offset: u64, encoding: Encoding) -> u64 {
-    if encoding.codec == Codec::Outboard {
-        (offset + HEADER_BYTES + RECORD_OUTBOARD_BYTES).next_multiple_of(OUTBOARD_DATA_ALIGN)
+pub fn record_data_offset(offset: u64, id: FragmentId, encoding: Encoding) -> u64 {
+    if !encoding.codec.has_outboard() {
+        return offset + HEADER_BYTES;
+    }
+    let hashes_end = offset + HEADER_BYTES + record_footer(id, encoding).hashes_len() as u64;
+    if encoding.codec != Codec::OutboardZstd && encoding.stored_len > UNALIGNED_DATA_BYTES_MAX {
+        hashes_end.next_multiple_of(RECORD_DATA_ALIGN)
     } else {
-        offset + HEADER_BYTES
+        align(hashes_end)
     }
 }
 
 /// Returns the end of a record whose header is at `offset`, including its padding.
-pub fn record_end(offset: u64, encoding: Encoding) -> u64 {
-    record_data_offset(offset, encoding) + align(encoding.stored_len.into())
+pub fn record_end(offset: u64, id: FragmentId, encoding: Encoding) -> u64 {
+    record_data_offset(offset, id, encoding) + align(encoding.stored_len.into())
 }
 
 impl RecordHeader {
+    /// Returns where the record's data is in its pack.
+    pub fn data_range(&self) -> Range<u64> {
+        let start = record_data_offset(self.offset, self.id, self.encoding);
+        start..start + u64::from(self.encoding.stored_len)
+    }
+
     /// Returns the offset of the next record.
     pub fn end(&self) -> u64 {
-        record_end(self.offset, self.encoding)
+        record_end(self.offset, self.id, self.encoding)
     }
 
     pub fn encode(&self) -> Header {
@@ -205,7 +260,7 @@ impl RecordHeader {
         out[8..12].copy_from_slice(&self.encoding.stored_len.to_le_bytes());
         out[12..16].copy_from_slice(&unit(self.offset).to_le_bytes());
         out[16..24].copy_from_slice(&self.pack.to_le_bytes());
-        if self.encoding.codec == Codec::Zstd {
+        if self.encoding.chunk_len != self.encoding.stored_len {
             out[20..24].copy_from_slice(&self.encoding.chunk_len.to_le_bytes());
         }
         encode_id_and_codec(&mut out, self.id, self.encoding.codec);
@@ -219,7 +274,8 @@ impl RecordHeader {
         let stored_len = u32_at(header, 8);
         let mut chunk_len = stored_len;
         let mut pack_matches = u64_at(header, 16) == pack;
-        if codec == Codec::Zstd {
+        let is_coded = id.chunk.redundancy.is_erasure_coded();
+        if is_coded || codec.in_file() == Codec::Zstd {
             // The chunk's length takes the place of the upper half of the pack's number.
             chunk_len = u32_at(header, 20);
             pack_matches = u32_at(header, 16) == pack as u32;
@@ -231,8 +287,9 @@ impl RecordHeader {
         };
         let is_valid = pack_matches
             && u64::from(u32_at(header, 12)) * ALIGN == offset
-            && !id.chunk.redundancy.is_erasure_coded()
-            && encoding.is_valid_for(id);
+            && (!is_coded || codec.has_outboard())
+            && encoding.is_valid_for(id)
+            && u64::from(fragment_len(id, chunk_len)) <= RECORD_FRAGMENT_BYTES_MAX;
         is_valid.then_some(RecordHeader {
             pack,
             offset,
@@ -314,15 +371,27 @@ impl Footer {
 
     /// Returns whether the id, the lengths and the group size are in range and consistent.
     pub fn is_valid(&self) -> bool {
-        let group_min = if self.id.chunk.redundancy.is_erasure_coded() {
-            GROUP_BYTES
-        } else {
-            GROUP_BYTES_MIN
-        };
         self.group_bytes.is_power_of_two()
-            && (group_min..=GROUP_BYTES).contains(&u64::from(self.group_bytes))
-            && self.encoding.codec != Codec::Outboard
+            && (group_bytes_min(self.id)..=GROUP_BYTES).contains(&u64::from(self.group_bytes))
+            && !self.encoding.codec.has_outboard()
             && self.encoding.is_valid_for(self.id)
+    }
+
+    /// Returns the bytes of the frame table; 0 unless the data is compressed.
+    pub fn frame_table_len(&self) -> usize {
+        if self.encoding.codec != Codec::Zstd {
+            return 0;
+        }
+        self.fragment_len().div_ceil(self.group_bytes.into()) as usize * FRAME_ENTRY_BYTES
+    }
+
+    /// Returns the bytes of the "hashes": the frame table, the chunk's outboard, and for parity its
+    /// checksum, its hash and its own outboard.
+    pub fn hashes_len(&self) -> usize {
+        let group_bytes = u64::from(self.group_bytes);
+        let own = 2 * size_of::<ChunkHash>() + outboard_bytes(self.fragment_len(), group_bytes);
+        let parity = if self.id.is_parity() { own } else { 0 };
+        self.frame_table_len() + outboard_bytes(self.chunk_len(), group_bytes) + parity
     }
 
     pub fn encode(&self) -> Header {
@@ -365,6 +434,15 @@ pub fn align(bytes: u64) -> u64 {
     bytes.div_ceil(ALIGN).saturating_mul(ALIGN)
 }
 
+/// Nodes exchange the outboards of erasure-coded chunks, so their group size is fixed.
+fn group_bytes_min(id: FragmentId) -> u64 {
+    if id.chunk.redundancy.is_erasure_coded() {
+        GROUP_BYTES
+    } else {
+        GROUP_BYTES_MIN
+    }
+}
+
 fn unit(offset: u64) -> u32 {
     u32::try_from(offset / ALIGN).expect("packs are bounded far below 2^32 units")
 }
@@ -397,13 +475,9 @@ fn encode_id_and_codec(header: &mut Header, id: FragmentId, codec: Codec) {
 
 fn decode_id_and_codec(header: &[u8]) -> Option<(FragmentId, Codec)> {
     let id = id_from(hash_at(header, 24), [header[56], header[57], header[58]])?;
-    let codecs = [
-        Codec::Off,
-        Codec::Incompressible,
-        Codec::Zstd,
-        Codec::Outboard,
-    ];
-    Some((id, *codecs.get(usize::from(header[59]))?))
+    let in_file = [Codec::Off, Codec::Incompressible, Codec::Zstd].into_iter();
+    let mut codecs = in_file.flat_map(|codec| [codec, codec.with_outboard()]);
+    Some((id, codecs.find(|codec| *codec as u8 == header[59])?))
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {

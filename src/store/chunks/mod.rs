@@ -13,28 +13,27 @@
 //!   quarantine.
 //! - `install`: makes a finished file the stored copy of its chunk.
 //! - `core`: the state that all of the above share, and the read path.
-//! - `pack/`: the files that hold many small chunks.
-//! - `large/`: the files that hold one chunk, and outboards.
+//! - `pack/`: the files that hold many chunks.
+//! - `large/`: chunks with an outboard, and the files that hold one chunk.
+//! - `io/`: the use of the page cache, and long runs on a disk that seeks.
 //! - `index/`: the map from id to location.
 //! - `layout` (the format), `options`, `hash`, `compression`, `corruption`, `quarantine`,
 //!   `fail_stop`.
 //!
 //! # Writing
-//! A chunk of `pack_chunk_bytes_max` (1 MiB) or more gets its own file. Its bytes are hashed while
-//! they are written to a temporary file, followed by the outboard and a footer; then come
-//! fdatasync, rename and a directory sync. A smaller chunk is buffered in memory, verified, and
-//! appended to the newest pack by the `Appender`, which commits all queued chunks with one write
-//! and one sync. Receiving, hashing and syncing of different chunks thus overlap, and syncs are
-//! shared.
+//! A chunk of up to `pack_chunk_bytes_max` (4 MiB) is buffered in memory, verified, and appended to
+//! the newest pack by the `Appender`, which commits all queued chunks with one write and one sync.
+//! Receiving, hashing and syncing of different chunks thus overlap, and syncs are shared. A larger
+//! chunk gets its own file, and so may one that is not small if memory is short. Its bytes are hashed
+//! while they are written to a temporary file, followed by the outboard and a footer; then come
+//! fdatasync, rename and a directory sync.
 //!
-//! An uncompressed chunk of more than 256 KiB is packed with its outboard, and so is one of exactly
-//! 1 MiB, unless it already has a file.
-//!
-//! An erasure-coded fragment always gets a file, and is verified by its [`FragmentTrailer`].
+//! Most records of more than 256 KiB have the same outboard and frames as a file, and are read by
+//! the same code. So has every erasure-coded fragment, which is verified by its [`FragmentTrailer`].
 //! Compression is invisible to callers: hashes, offsets and lengths refer to uncompressed bytes.
 //!
 //! Writes are idempotent: a file is replaced by an equivalent one, and a record is appended again
-//! only if the stored one is known to be corrupt or the write adds compression.
+//! only if the stored one is known to be corrupt, the write adds compression, or it is parity.
 //!
 //! # Removing
 //! A chunk file is unlinked and its directory is synced. A pack record gets a tombstone in a slot
@@ -92,6 +91,7 @@ mod fail_stop;
 mod hash;
 mod index;
 mod install;
+mod io;
 mod large;
 mod layout;
 mod options;
@@ -114,6 +114,7 @@ pub use disks::{
 };
 pub use hash::next_hash;
 pub use index::rows::ChunkUsage;
+pub use io::ReadPlan;
 pub use large::outboard::{Outboard, OutboardBuilder};
 pub use large::trailer::{FragmentTrailer, ParityChecksum};
 pub use options::ChunkOptions;

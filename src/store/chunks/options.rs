@@ -1,22 +1,23 @@
 //! Chunk store options. `node` uses the defaults; tests use small values.
 
 use crate::OnFatal;
-use crate::chunks::layout::OUTBOARD_CHUNK_BYTES_MAX;
+use crate::chunks::layout::{RECORD_FRAGMENT_BYTES_MAX, fragment_len};
 use dfs_core::limits::{
-    CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, GROUP_BYTES, MIB,
-    SMALL_CHUNK_BYTES_MAX,
+    CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, GROUP_BYTES, MEMORY_BYTES_DEFAULT,
+    MIB, SMALL_CHUNK_BYTES_MAX,
 };
-use dfs_core::types::FragmentId;
+use dfs_core::types::{Compression, FragmentId};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Sizes and limits of a chunk store.
 #[derive(Clone)]
 pub struct ChunkOptions {
-    /// Chunks below this many bytes go into packs, others into files of their own. A chunk of exactly
-    /// this size is packed if it gets an outboard.
+    /// Fragments of up to this many bytes go into packs, others into files of their own. One of exactly
+    /// this size is packed only if it gets an outboard.
     pub pack_chunk_bytes_max: u64,
-    /// Packed chunks of more than this many bytes get an outboard, unless they are to be compressed.
+    /// Packed replicas of more than this many bytes get an outboard, unless they are small and are to be
+    /// compressed.
     pub pack_outboard_above_bytes: u64,
     /// Maximum chunk size, bytes.
     pub chunk_bytes_max: u64,
@@ -31,14 +32,22 @@ pub struct ChunkOptions {
     pub group_bytes: u32,
     /// Bytes that are written, read and hashed at once. A multiple of `group_bytes`.
     pub slice_bytes: u64,
-    /// Memory budget for small chunks that are waiting to be appended, bytes.
+    /// Whether the disk seeks. `None`: ask it.
+    pub disk_seeks: Option<bool>,
+    /// Bytes that a disk that seeks reads and writes in a row. A multiple of `slice_bytes`.
+    pub run_bytes: u64,
+    /// Memory that the page cache may have for this disk, bytes. The store remembers the first reads
+    /// of up to this much data.
+    pub page_cache_bytes: u64,
+    /// Memory budget for small replicas that are waiting to be appended, bytes.
     pub queued_bytes_max: u64,
-    /// Maximum number of large chunks being written at once. Each holds an open file and one slice
-    /// of memory, and 2 MiB more while it compresses. A packed chunk of `pack_chunk_bytes_max`
-    /// counts as one.
+    /// Memory budget for the other records and for long writes, bytes. No writer waits for it: without
+    /// it, a fragment gets a file, which is written slice by slice.
+    pub buffer_bytes_max: u64,
+    /// Maximum number of fragments being written at once, apart from small replicas. Each may hold an
+    /// open file and one slice of memory, and 2 MiB more while it compresses.
     pub large_writers_max: usize,
-    /// Maximum number of large chunks kept open with their outboards (about 8 KiB per 16 MiB
-    /// chunk).
+    /// Maximum number of fragments kept open with their outboards (about 8 KiB per 16 MiB chunk).
     pub open_chunks_max: usize,
     /// Maximum number of packs kept open.
     pub open_packs_max: usize,
@@ -56,14 +65,20 @@ pub struct ChunkOptions {
 impl Default for ChunkOptions {
     fn default() -> Self {
         ChunkOptions {
-            pack_chunk_bytes_max: SMALL_CHUNK_BYTES_MAX,
+            pack_chunk_bytes_max: RECORD_FRAGMENT_BYTES_MAX,
             pack_outboard_above_bytes: 4 * GROUP_BYTES,
             chunk_bytes_max: CHUNK_BYTES_MAX,
             pack_bytes_max: 128 * MIB,
             pack_records_max: 8_192,
             group_bytes: GROUP_BYTES as u32,
             slice_bytes: MIB,
+            disk_seeks: None,
+            // A seek adds two fifths to its time, and 32 readers take turns within a second.
+            run_bytes: 4 * MIB,
+            page_cache_bytes: MEMORY_BYTES_DEFAULT,
             queued_bytes_max: CHUNKS_QUEUED_BYTES_MAX,
+            // One batch is written, one waits, and as much again arrives.
+            buffer_bytes_max: 64 * MIB,
             large_writers_max: CHUNK_WRITERS_MAX,
             open_chunks_max: 256,
             open_packs_max: 256,
@@ -75,10 +90,42 @@ impl Default for ChunkOptions {
     }
 }
 
+/// How a new fragment is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// A record that is always read as a whole.
+    Record,
+    /// A record that is read in parts, like a file.
+    RecordWithOutboard,
+    File,
+}
+
 impl ChunkOptions {
     /// Returns whether a pack can hold this fragment, with a suitable codec.
     pub(super) fn may_pack(&self, id: FragmentId, chunk_len: u32) -> bool {
-        u64::from(chunk_len) <= self.pack_chunk_bytes_max && !id.chunk.redundancy.is_erasure_coded()
+        u64::from(fragment_len(id, chunk_len)) <= self.pack_chunk_bytes_max
+    }
+
+    /// Returns whether this is a small replica, which is always packed.
+    pub(super) fn is_small(&self, id: FragmentId, chunk_len: u32) -> bool {
+        let limit = self.pack_chunk_bytes_max.min(SMALL_CHUNK_BYTES_MAX);
+        u64::from(chunk_len) < limit && !id.chunk.redundancy.is_erasure_coded()
+    }
+
+    /// Returns the form that a valid fragment gets if memory allows.
+    pub(super) fn form_of(&self, id: FragmentId, chunk_len: u32, compression: Compression) -> Form {
+        let is_small = self.is_small(id, chunk_len);
+        // One frame for all of a small chunk compresses better.
+        let is_read_in_parts = u64::from(chunk_len) > self.pack_outboard_above_bytes
+            && (compression == Compression::Off || !is_small);
+        let needs_outboard = is_read_in_parts || id.chunk.redundancy.is_erasure_coded();
+        if needs_outboard && self.may_pack(id, chunk_len) {
+            Form::RecordWithOutboard
+        } else if is_small {
+            Form::Record
+        } else {
+            Form::File
+        }
     }
 
     /// Checks what the formats and the memory budget rely on. No setting changes these options.
@@ -86,7 +133,8 @@ impl ChunkOptions {
         assert!(u64::from(self.group_bytes) <= GROUP_BYTES);
         assert!(self.slice_bytes.is_multiple_of(self.group_bytes.into()));
         assert!(self.pack_chunk_bytes_max <= self.queued_bytes_max);
-        assert!(self.pack_chunk_bytes_max <= OUTBOARD_CHUNK_BYTES_MAX);
+        assert!(self.pack_chunk_bytes_max <= RECORD_FRAGMENT_BYTES_MAX);
+        assert!(self.run_bytes > 0 && self.run_bytes.is_multiple_of(self.slice_bytes));
         assert!(self.chunk_bytes_max <= u64::from(u32::MAX));
     }
 }

@@ -4,7 +4,7 @@ use crate::chunks::core::{ChunkHandle, Core};
 use crate::chunks::large::outboard::Outboard;
 use crate::chunks::large::trailer::FragmentTrailer;
 use bytes::Bytes;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Error, Invalid, Reason, Result};
 use dfs_core::outboard;
 use dfs_core::types::{ChunkRange, Compression, FragmentId};
 use futures::future::BoxFuture;
@@ -56,9 +56,14 @@ impl ChunkReader {
     /// Returns the trailer that a copy of the fragment needs, or `None` for a replica.
     pub fn trailer(&self) -> Option<FragmentTrailer> {
         match &self.handle {
-            ChunkHandle::Small(..) | ChunkHandle::Packed(_) => None,
-            ChunkHandle::Large(chunk) => chunk.verifier.trailer(),
+            ChunkHandle::Small(record, _) => record.trailer.clone(),
+            ChunkHandle::Large(chunk, _) => chunk.verifier.trailer(),
         }
+    }
+
+    /// Returns whether the reader holds all of the fragment in memory, which its pieces then share.
+    pub fn is_in_memory(&self) -> bool {
+        matches!(self.handle, ChunkHandle::Small(..))
     }
 
     /// Reads and verifies a range of the fragment, without moving the position.
@@ -97,8 +102,33 @@ impl ChunkReader {
         })
     }
 
-    /// Returns the outboard of a valid range of this replica.
-    pub(super) async fn outboard(&self, range: ChunkRange) -> Result<Bytes> {
+    /// Returns the chaining values with which a client verifies a range of this replica against the
+    /// chunk's hash; see [`dfs_core::outboard`]. An entire chunk needs none.
+    ///
+    /// # Errors
+    /// `corrupt` with file and offset; `usage` if it is no valid range of the replica.
+    pub fn outboard(&self, range: ChunkRange) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            self.ensure_has(&range)?;
+            if range.is_entire() {
+                return Ok(Bytes::new());
+            }
+            self.outboard_of_part(range).await
+        })
+    }
+
+    fn ensure_has(&self, range: &ChunkRange) -> Result<()> {
+        let is_valid = range.is_valid()
+            && range.chunk == self.id.chunk
+            && !range.chunk.redundancy.is_erasure_coded()
+            && u64::from(range.chunk_len) == self.chunk_len();
+        if !is_valid {
+            return Err(Reason::Invalid(Invalid::Extent).into());
+        }
+        Ok(())
+    }
+
+    async fn outboard_of_part(&self, range: ChunkRange) -> Result<Bytes> {
         let Some(stored) = self.stored_outboard() else {
             let bytes = self.read_range(0..self.chunk_len()).await?;
             let hash = move || outboard::from_chunk(&range, &bytes);
@@ -110,12 +140,13 @@ impl ChunkReader {
         Ok(stored.for_range(&range, &before, &after))
     }
 
-    /// Returns the outboard and the bytes of each valid range, with one read from the first group to the
+    /// Returns the outboard and the bytes of each range, with one read from the first group to the
     /// last. Together they keep at most twice their size in memory.
     pub(super) async fn read_with_outboards(
         &self,
         ranges: &[ChunkRange],
     ) -> Result<Vec<(Bytes, Bytes)>> {
+        ranges.iter().try_for_each(|range| self.ensure_has(range))?;
         let stored = self.stored_outboard();
         let groups_of = |range: &ChunkRange| {
             stored.map_or(0..self.chunk_len(), |it| it.align_to_groups(range.bytes()))
@@ -138,7 +169,7 @@ impl ChunkReader {
                 Some(stored) => {
                     stored.for_range(range, part(groups.start, start), part(end, groups.end))
                 }
-                None => self.outboard(*range).await?,
+                None => self.outboard_of_part(*range).await?,
             };
             let bytes = if 2 * wanted_bytes < all.len() {
                 Bytes::copy_from_slice(part(start, end))
@@ -152,8 +183,7 @@ impl ChunkReader {
 
     fn stored_outboard(&self) -> Option<&Outboard> {
         match &self.handle {
-            ChunkHandle::Large(chunk) => Some(chunk.verifier.chunk_outboard()),
-            ChunkHandle::Packed(chunk) => Some(chunk.outboard()),
+            ChunkHandle::Large(chunk, _) => Some(chunk.verifier.chunk_outboard()),
             ChunkHandle::Small(..) => None,
         }
     }
@@ -172,11 +202,10 @@ impl ChunkReader {
 
     async fn read_unverified(&self, range: Range<u64>) -> Option<Bytes> {
         match &self.handle {
-            ChunkHandle::Large(chunk) if chunk.is_readable_as_stored() => {
-                chunk.read_unverified(range).await.ok()
+            ChunkHandle::Large(chunk, reads) if chunk.is_readable_as_stored() => {
+                chunk.data.read(reads, range).await.ok()
             }
-            ChunkHandle::Packed(chunk) => chunk.read_unverified(range).await.ok(),
-            ChunkHandle::Large(_) | ChunkHandle::Small(..) => None,
+            ChunkHandle::Large(..) | ChunkHandle::Small(..) => None,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Repairs a chunk from its own data, without another node. Called by `node` before it fetches a
 //! copy.
 
+use crate::chunks::io::ReadPlan;
 use crate::chunks::store::ChunkStore;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::FragmentId;
@@ -26,7 +27,7 @@ impl ChunkStore {
             return Ok(true);
         }
         // A cached file was verified when it was opened; evict it to read from disk again.
-        self.core.large.evict(id);
+        self.core.large.open.evict(id);
         match self.rewrite(id).await {
             Ok(()) => Ok(true),
             Err(error) if matches!(error.code, Code::Corrupt | Code::NotFound) => Ok(false),
@@ -40,7 +41,7 @@ impl ChunkStore {
     }
 
     async fn rewrite(self: &Arc<Self>, id: FragmentId) -> Result<()> {
-        let mut reader = self.open_read(id).await?;
+        let mut reader = self.open_for(id, &ReadPlan::BACKGROUND).await?;
         let mut writer = self
             .begin(id, reader.chunk_len(), reader.compression())
             .await?;

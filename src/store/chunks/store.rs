@@ -2,11 +2,12 @@
 
 use crate::chunks::background::appender::Appender;
 use crate::chunks::background::{compaction, save};
-use crate::chunks::check;
+use crate::chunks::check::{self, ReadRecords};
 use crate::chunks::core::{Core, stopped};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::Index;
 use crate::chunks::index::rows::{ChunkUsage, Location};
+use crate::chunks::io::{DiskIo, ReadPlan};
 use crate::chunks::large::LargeFiles;
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::pack::files::Packs;
@@ -63,16 +64,19 @@ impl ChunkStore {
                 guard.clone(),
                 options.open_packs_max,
             );
-            let large = LargeFiles::new(env.clone(), guard.clone(), dir.join("chunks"), &options);
+            let io = DiskIo::open(&env, dir, &options).await;
+            let files = dir.join("chunks");
+            let large = LargeFiles::new(env.clone(), guard.clone(), io.clone(), files, &options);
             let (ops, queue) = mpsc::channel(QUEUE_MAX);
             let core = Arc::new(Core {
                 queued_bytes: Arc::new(Semaphore::new(options.queued_bytes_max as usize)),
+                buffer_bytes: Arc::new(Semaphore::new(options.buffer_bytes_max as usize)),
                 env,
                 options,
                 guard,
                 index,
                 packs,
-                outboards: Default::default(),
+                io,
                 large,
                 quarantine: Quarantine::default(),
                 compaction: Notify::new(),
@@ -85,10 +89,7 @@ impl ChunkStore {
             save::restore_quarantine(&core, dir).await;
             let (stop, stopped) = watch::channel(());
             let spawn = &core.env.spawn;
-            let appender = Appender {
-                core: core.clone(),
-                next_pack: recovered.next_pack,
-            };
+            let appender = Appender::new(core.clone(), recovered.next_pack);
             let appender = appender.run(queue, stopped.clone());
             spawn.spawn("chunk-appender", Box::pin(appender));
             let flusher = save::flush_index(core.clone(), stopped.clone());
@@ -116,25 +117,21 @@ impl ChunkStore {
     }
 
     /// Like [`ChunkStore::have`], but also checks the disk. A small chunk is read and verified. A
-    /// large one must have a file with the right length and footer. A copy that fails is
-    /// quarantined.
+    /// large one must have the right length, and its footer or its record's header. A copy that fails
+    /// is quarantined.
     pub async fn confirm(&self, id: FragmentId) -> Result<Option<u64>> {
-        check::confirm(&self.core, id, true).await
+        check::confirm(&self.core, id, ReadRecords::Short).await
     }
 
     /// Like [`ChunkStore::confirm`], but for a small chunk checks only that its pack can be opened.
     pub async fn confirm_present(&self, id: FragmentId) -> Result<Option<u64>> {
-        check::confirm(&self.core, id, false).await
+        check::confirm(&self.core, id, ReadRecords::None).await
     }
 
     /// Returns [`ChunkStore::have`] for many chunks, in the order of `ids`.
     pub async fn have_many(&self, ids: Vec<FragmentId>) -> Result<Vec<Option<u64>>> {
         let located = self.core.index.get_many(ids.clone()).await?;
-        let pack_of = |location: &Location| match location {
-            Location::Pack { address, .. } => Some(address.pack),
-            Location::File { .. } => None,
-        };
-        let packs = located.iter().flatten().filter_map(pack_of);
+        let packs = located.iter().flatten().filter_map(Location::pack);
         let unopenable = packs.filter(|pack| self.core.packs.is_unopenable(*pack));
         for pack in unopenable.collect::<BTreeSet<u64>>() {
             // Retry the open here, because on a full disk no repair write will. A failure leaves
@@ -170,51 +167,34 @@ impl ChunkStore {
         reader.read(offset..offset.saturating_add(len)).await
     }
 
-    /// Returns the chaining values with which a client verifies a range against the chunk's hash;
-    /// see [`dfs_core::outboard`]. The chunk must be replicated. An entire chunk needs none.
+    /// Returns the [outboard](ChunkReader::outboard) and the unverified bytes of each of one or more
+    /// ranges of a replica. It reads the disk once, including all bytes between the ranges.
     ///
     /// # Errors
-    /// `not_found`; `corrupt` with file and offset; `usage` if it is no valid range of the chunk.
-    pub async fn outboard(&self, range: ChunkRange) -> Result<Bytes> {
-        if range.is_entire() {
-            return Ok(Bytes::new());
-        }
-        self.open_ranges(&[range]).await?.outboard(range).await
-    }
-
-    /// Returns the [outboard](Self::outboard) and the unverified bytes of each of one or more ranges of a
-    /// chunk. It reads the disk once, including all bytes between the ranges.
-    ///
-    /// # Errors
-    /// As for the outboard.
+    /// `not_found`; `corrupt` with file and offset; `usage` if one is no valid range of the replica.
     pub async fn read_with_outboards(&self, ranges: &[ChunkRange]) -> Result<Vec<(Bytes, Bytes)>> {
-        let reader = self.open_ranges(ranges).await?;
+        let Some(first) = ranges.first().filter(|first| first.is_valid()) else {
+            return Err(Reason::Invalid(Invalid::Extent).into());
+        };
+        let end = ranges.iter().map(|range| range.end()).fold(0, u64::max);
+        let plan = ReadPlan::for_client(first.widened_to_groups().offset.into()..end);
+        let reader = self.open_for(first.chunk.into(), &plan).await?;
+        // Wrong bytes give a wrong outboard, which the client notices like wrong bytes of the range.
+        let reader = reader.verified_by(Verification::Receiver);
         reader.read_with_outboards(ranges).await
     }
 
-    async fn open_ranges(&self, ranges: &[ChunkRange]) -> Result<ChunkReader> {
-        let invalid = || Err(Reason::Invalid(Invalid::Extent).into());
-        let Some(ChunkRange { chunk, .. }) = ranges.first().copied() else {
-            return invalid();
-        };
-        let is_valid = |range: &ChunkRange| range.is_valid() && range.chunk == chunk;
-        if !ranges.iter().all(is_valid) || chunk.redundancy.is_erasure_coded() {
-            return invalid();
-        }
-        let reader = self.open_read(chunk.into()).await?;
-        if (ranges.iter()).any(|range| reader.chunk_len() != u64::from(range.chunk_len)) {
-            return invalid();
-        }
-        // Wrong bytes give a wrong outboard, which the client notices like wrong bytes of the range.
-        Ok(reader.verified_by(Verification::Receiver))
+    /// Like [`ChunkStore::open_for`], for a client whose reads stand alone.
+    pub async fn open_read(&self, id: FragmentId) -> Result<ChunkReader> {
+        self.open_for(id, &ReadPlan::default()).await
     }
 
     /// Opens a fragment for streaming.
     ///
     /// # Errors
     /// `not_found`, `corrupt` with file and offset.
-    pub async fn open_read(&self, id: FragmentId) -> Result<ChunkReader> {
-        let handle = self.core.open_chunk(id).await?;
+    pub async fn open_for(&self, id: FragmentId, plan: &ReadPlan) -> Result<ChunkReader> {
+        let handle = self.core.open_chunk(id, plan).await?;
         Ok(ChunkReader {
             core: self.core.clone(),
             id,
@@ -235,7 +215,7 @@ impl ChunkStore {
         self.run_uncancellable("chunk-remove", task).await
     }
 
-    /// Verifies one fragment as it is on disk now (for the scrub) and returns its length.
+    /// Verifies one fragment as it is on disk now (for the scrub), past the page cache, and returns its length.
     ///
     /// # Errors
     /// `not_found`; `corrupt` with file and offset, even if only the outboard is corrupt.

@@ -1,20 +1,31 @@
-//! The write path of one fragment. A small replica is buffered in memory and passed to the appender.
-//! Anything else is written to a temporary file slice by slice.
+//! The write path of one fragment. One that fits a pack is buffered in memory, verified, and passed to
+//! the appender. Anything else is written to a temporary file while it arrives.
+//!
+//! # Budgets
+//! | fragment | waits for | takes from `buffer_bytes`, if that is free |
+//! |---|---|---|
+//! | a small replica | its bytes of `queued_bytes` | |
+//! | another packed replica | a writer's permit, which covers one slice | its other bytes |
+//! | a packed erasure-coded fragment | a writer's permit, until its bytes have arrived | all its bytes |
+//! | a file | the same | one run, if the disk seeks |
+//!
+//! A writer that waits for its trailer holds only `buffer_bytes`, for which no writer waits. So the
+//! writers of a chunk's fragments cannot deadlock, and a slow sender delays no other.
 
-use crate::chunks::core::acquire;
-use crate::chunks::corruption::ensure_hash_matches;
+use crate::chunks::check::{ReadRecords, confirm};
+use crate::chunks::core::{Core, acquire};
 use crate::chunks::index::rows::Location;
-use crate::chunks::large::file::update_builder;
-use crate::chunks::large::outboard::OutboardBuilder;
+use crate::chunks::large::encoder::FragmentEncoder;
 use crate::chunks::large::temporary::TemporaryFile;
 use crate::chunks::large::trailer::FragmentTrailer;
-use crate::chunks::layout::{Codec, Encoding, fragment_len, is_valid_fragment};
+use crate::chunks::layout::{Encoding, Footer, fragment_len, is_valid_fragment, record_footer};
+use crate::chunks::options::Form;
 use crate::chunks::pack::ops::Put;
 use crate::chunks::pack::record;
 use crate::chunks::store::ChunkStore;
 use bytes::{Buf, Bytes, BytesMut};
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::GROUP_BYTES;
+use dfs_core::limits::{GROUP_BYTES, SMALL_CHUNK_BYTES_MAX};
 use dfs_core::types::{Compression, FragmentId};
 use dfs_env::{OpenMode, WRITE_ALIGN};
 use std::sync::Arc;
@@ -32,18 +43,27 @@ pub struct ChunkWriter {
     store: Arc<ChunkStore>,
     id: FragmentId,
     compression: Compression,
-    /// Whether the record of a small chunk gets an outboard.
-    has_outboard: bool,
+    form: Form,
     /// The fragment's length and the bytes received so far.
     len: u64,
     received: u64,
     /// The start of a verification group whose end has not arrived.
     incomplete_group: BytesMut,
-    /// The slices of a small chunk, and their hashes once there are any.
+    encoder: Box<FragmentEncoder>,
+    /// Bytes of the fragment that the encoder has not got.
+    unencoded_bytes: u64,
+    /// Set during a write, so it stays set if that fails or is cancelled.
+    is_poisoned: bool,
+    /// The stored data that is not on disk, and the received bytes whose memory it may keep alive.
+    unwritten: Vec<Bytes>,
+    unwritten_bytes: u64,
+    /// The slices of a record, uncompressed.
     slices: Vec<Bytes>,
-    builder: Option<Box<OutboardBuilder>>,
+    /// Of the budget that the writer has waited for.
     permit: Option<OwnedSemaphorePermit>,
-    /// `None` for a small chunk.
+    /// Of `buffer_bytes`.
+    buffer: Option<OwnedSemaphorePermit>,
+    /// `None` for a record.
     file: Option<TemporaryFile>,
 }
 
@@ -62,25 +82,12 @@ impl ChunkStore {
         self.begin_with(id, chunk_len, compression, false).await
     }
 
-    /// Writes a small chunk as a file, because it is stored as one, which no record may replace.
-    async fn replace_file(
-        self: &Arc<Self>,
-        id: FragmentId,
-        chunk: Bytes,
-        compression: Compression,
-    ) -> Result<()> {
-        let len = chunk.len() as u64;
-        let mut writer = self.begin_with(id, len, compression, true).await?;
-        writer.write(chunk).await?;
-        writer.finish_large(None).await
-    }
-
     async fn begin_with(
         self: &Arc<Self>,
         id: FragmentId,
         chunk_len: u64,
         mut compression: Compression,
-        needs_file: bool,
+        mut needs_file: bool,
     ) -> Result<ChunkWriter> {
         let core = &self.core;
         core.guard.check()?;
@@ -96,58 +103,117 @@ impl ChunkStore {
                 "{id} is not a valid id for a chunk of {chunk_len} bytes"
             )));
         }
+        let options = &core.options;
         let len = fragment_len(id, chunk_len);
-        let may_pack = !needs_file && core.options.may_pack(id, chunk_len);
-        let is_below_limit = may_pack && u64::from(len) < core.options.pack_chunk_bytes_max;
-        let mut has_outboard = may_pack
-            && compression == Compression::Off
-            && u64::from(len) > core.options.pack_outboard_above_bytes;
-        // The appender keeps an intact record, so a small chunk normally needs no lookup.
-        if (!(is_below_limit || has_outboard) || core.quarantine.contains(&id))
-            && let Some(stored) = core.index.get(id).await?
-        {
+        // The appender keeps an intact record, so a short replica normally needs no lookup.
+        let needs_lookup = needs_file
+            || u64::from(len) > SMALL_CHUNK_BYTES_MAX
+            || id.chunk.redundancy.is_erasure_coded()
+            || options.form_of(id, chunk_len, compression) == Form::File
+            || core.quarantine.contains(&id);
+        if needs_lookup && let Some(stored) = core.index.get(id).await? {
             compression = compression.max(stored.encoding().compression());
-            has_outboard &= compression == Compression::Off;
+            needs_file |= stored.pack().is_none();
         }
-        let (permit, file) = if is_below_limit {
-            (acquire(&core.queued_bytes, len).await, None)
-        } else if has_outboard {
-            // The limits of users count it as a large chunk, and it needs no more memory than one.
-            (acquire(&core.large.writers, 1).await, None)
+        let mut form = options.form_of(id, chunk_len, compression);
+        if needs_file {
+            form = Form::File;
+        }
+        let mut buffer = None;
+        let permit = if form != Form::File && options.is_small(id, chunk_len) {
+            acquire(&core.queued_bytes, len).await
         } else {
-            core.large.ensure_path_usable(&core.quarantine, id).await?;
             let permit = acquire(&core.large.writers, 1).await;
-            let path = core.large.temporary_path();
-            let opened = core.env.disk.open(&path, OpenMode::CreateNew).await;
-            let file = opened.map_err(|e| Error::io("create chunk file", &path, &e))?;
-            let footer = core.large.new_footer(id, Encoding::plain(chunk_len));
-            let write_bytes = core.options.slice_bytes as usize;
-            let file = TemporaryFile::new(path, file, footer, compression, write_bytes);
-            (permit, Some(file))
+            (form, buffer) = reserve_buffer(core, id, len.into(), form);
+            permit
+        };
+        let file = match form {
+            Form::File => Some(create_temporary(core, id).await?),
+            Form::Record | Form::RecordWithOutboard => None,
         };
         Ok(ChunkWriter {
             store: self.clone(),
             id,
             compression,
-            has_outboard,
+            form,
             len: len.into(),
             received: 0,
             incomplete_group: BytesMut::new(),
+            encoder: new_encoder(core, id, chunk_len, form, compression),
+            unencoded_bytes: len.into(),
+            is_poisoned: false,
+            unwritten: Vec::new(),
+            unwritten_bytes: 0,
             slices: Vec::new(),
-            builder: None,
             permit: Some(permit),
+            buffer,
             file,
         })
     }
+}
+
+/// Takes the memory that a writer needs besides its permit, and returns the form that this allows.
+fn reserve_buffer(
+    core: &Core,
+    id: FragmentId,
+    len: u64,
+    form: Form,
+) -> (Form, Option<OwnedSemaphorePermit>) {
+    let options = &core.options;
+    let take = |bytes: u64| {
+        core.buffer_bytes
+            .clone()
+            .try_acquire_many_owned(bytes as u32)
+    };
+    if form == Form::File {
+        let run = core.io.seeks.then(|| take(len.min(options.run_bytes)));
+        return (form, run.and_then(Result::ok));
+    }
+    let covered = if id.chunk.redundancy.is_erasure_coded() {
+        0
+    } else {
+        options.slice_bytes
+    };
+    match take(len.saturating_sub(covered)) {
+        Ok(buffer) => (form, Some(buffer)),
+        Err(_) => (Form::File, None),
+    }
+}
+
+async fn create_temporary(core: &Core, id: FragmentId) -> Result<TemporaryFile> {
+    core.large.ensure_path_usable(&core.quarantine, id).await?;
+    let path = core.large.temporary_path();
+    let opened = core.env.disk.open(&path, OpenMode::CreateNew).await;
+    let file = opened.map_err(|e| Error::io("create chunk file", &path, &e))?;
+    Ok(TemporaryFile::new(path, file))
+}
+
+fn new_encoder(
+    core: &Core,
+    id: FragmentId,
+    chunk_len: u32,
+    form: Form,
+    compression: Compression,
+) -> Box<FragmentEncoder> {
+    let encoding = Encoding::plain(chunk_len);
+    let whole = Footer {
+        id,
+        encoding,
+        group_bytes: GROUP_BYTES as u32,
+    };
+    Box::new(match form {
+        // It is compressed at the end.
+        Form::Record => FragmentEncoder::new(whole, Compression::Off),
+        Form::RecordWithOutboard => FragmentEncoder::new(record_footer(id, encoding), compression),
+        Form::File => FragmentEncoder::new(core.large.new_footer(id, encoding), compression),
+    })
 }
 
 impl ChunkWriter {
     /// Saves hashing a data fragment twice. The caller must compute the trailer's outboard from the
     /// same bytes that it writes. Has no effect on replicas and parity.
     pub fn skip_hashing(&mut self) {
-        if let Some(file) = &mut self.file {
-            file.skip_hashing();
-        }
+        self.encoder.skip_hashing();
     }
 
     /// Appends the next bytes. Whole verification groups and the end of the fragment are not copied,
@@ -164,14 +230,12 @@ impl ChunkWriter {
                 self.id, self.len
             )));
         }
+        self.poison()?;
         self.received = total;
         let is_last = self.received == self.len;
-        let options = &self.store.core.options;
-        let group_bytes = match &self.file {
-            Some(file) => file.group_bytes(),
-            None => options.group_bytes as usize,
-        };
-        let slice_bytes_max = (options.slice_bytes as usize).next_multiple_of(group_bytes);
+        let group_bytes = self.encoder.group_bytes();
+        let slice_bytes = self.store.core.options.slice_bytes as usize;
+        let slice_bytes_max = slice_bytes.next_multiple_of(group_bytes);
         while !bytes.is_empty() {
             let group = &mut self.incomplete_group;
             if group.is_empty() {
@@ -193,13 +257,18 @@ impl ChunkWriter {
                 self.add_slice(slice).await?;
             }
         }
+        // A file with a buffer keeps its last run, to write it together with the hashes.
+        if is_last && self.buffer.is_none() {
+            self.write_to_file().await?;
+        }
+        self.is_poisoned = false;
         Ok(())
     }
 
-    /// Gives back the memory budget of a chunk file whose bytes have all been written. Call it before
-    /// waiting for a trailer, which may depend on other writers that are waiting for the budget.
+    /// Gives back the budget that other writers wait for, once all bytes have been written. Call it
+    /// before waiting for a trailer, which may depend on those writers.
     pub fn release_budget(&mut self) {
-        if self.file.is_some() && self.received == self.len {
+        if self.id.chunk.redundancy.is_erasure_coded() && self.received == self.len {
             self.permit = None;
         }
     }
@@ -221,49 +290,92 @@ impl ChunkWriter {
                 self.id, self.received, self.len
             )));
         }
-        if self.file.is_some() {
-            self.finish_large(trailer).await
-        } else {
-            self.finish_small().await
+        self.poison()?;
+        let (footer, hashes) = self.encoder.finish(trailer.clone())?;
+        if self.form == Form::File {
+            return self.finish_file(footer, hashes).await;
         }
+        if self.finish_record(footer.encoding, hashes).await? {
+            return Ok(());
+        }
+        // No record may replace the file that the chunk has.
+        let store = self.store.clone();
+        let opening = store.begin_with(self.id, footer.chunk_len(), self.compression, true);
+        let mut writer = Box::pin(opening).await?;
+        writer.write(record::join(&self.slices)).await?;
+        let (footer, hashes) = writer.encoder.finish(trailer)?;
+        writer.finish_file(footer, hashes).await
     }
 
-    async fn finish_small(&mut self) -> Result<()> {
-        let (found, outboard) = self.take_builder().finish();
-        if outboard.chunk_len() != self.len {
-            // A cancelled write has taken the builder with it.
+    /// Marks the start of a write. Fails if an earlier one did not complete.
+    fn poison(&mut self) -> Result<()> {
+        if std::mem::replace(&mut self.is_poisoned, true) {
             return Err(Error::failed("the chunk's writer has failed"));
         }
-        let id = self.id;
-        ensure_hash_matches(found, id.chunk.hash)?;
-        let outboard = if self.has_outboard {
-            Bytes::from(outboard.bytes())
-        } else {
-            Bytes::new()
-        };
-        let slices = std::mem::take(&mut self.slices);
+        Ok(())
+    }
+
+    async fn add_slice(&mut self, slice: Bytes) -> Result<()> {
+        if self.file.is_none() {
+            self.slices.push(slice.clone());
+        }
+        self.unwritten_bytes += slice.len() as u64;
+        self.unencoded_bytes -= slice.len() as u64;
         let core = &self.store.core;
-        let plain = self.plain_encoding();
-        let (data, encoding) = record::encode(&core.env, &slices, plain, self.compression).await;
+        self.encoder
+            .add(&core.env, slice, &mut self.unwritten)
+            .await;
+        let bytes_max = match self.buffer {
+            Some(_) => core.options.run_bytes,
+            None => core.options.slice_bytes,
+        };
+        if self.unwritten_bytes >= bytes_max && self.unencoded_bytes > 0 {
+            self.write_to_file().await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the stored data that is complete, if the fragment gets a file.
+    async fn write_to_file(&mut self) -> Result<()> {
+        let Some(file) = self.file.as_mut().filter(|_| !self.unwritten.is_empty()) else {
+            return Ok(());
+        };
+        self.unwritten_bytes = 0;
+        let written = file.append(std::mem::take(&mut self.unwritten)).await;
+        written.map_err(|e| (self.store.core.guard).failed_write("write chunk", &file.path, &e))
+    }
+
+    /// Appends the verified record. Returns false if the chunk has a file.
+    async fn finish_record(&mut self, mut encoding: Encoding, mut hashes: Bytes) -> Result<bool> {
+        let id = self.id;
+        let core = &self.store.core;
+        let mut data = std::mem::take(&mut self.unwritten);
+        if self.form == Form::RecordWithOutboard {
+            encoding.codec = encoding.codec.with_outboard();
+        } else {
+            hashes.clear();
+            if self.compression == Compression::Zstd {
+                (data, encoding) = record::compress_whole(&core.env, &self.slices).await;
+            }
+        }
         for _ in 0..APPEND_ATTEMPTS_MAX {
             let put = Put {
                 data: data.clone(),
-                outboard: outboard.clone(),
+                hashes: hashes.clone(),
                 encoding,
                 moved_from: None,
-                _permit: self.permit.take(),
+                _permits: [self.permit.take(), self.buffer.take()],
             };
             if core.submit(id, Some(put)).await? {
-                return Ok(());
+                return Ok(true);
             }
             if let Some(Location::File { .. }) = core.index.get(id).await? {
-                let chunk = record::join(&slices);
-                return Box::pin(self.store.replace_file(id, chunk, self.compression)).await;
+                return Ok(false);
             }
             // An existing copy counts only after it is verified on disk. A corrupt one is
             // quarantined by that check, and the next append replaces it.
-            if self.store.confirm(id).await?.is_some() {
-                return Ok(());
+            if confirm(core, id, ReadRecords::All).await?.is_some() {
+                return Ok(true);
             }
         }
         let error = format!(
@@ -272,49 +384,19 @@ impl ChunkWriter {
         Err(Error::unavailable(error).hint("try again"))
     }
 
-    /// Returns the encoding of a small chunk's record without compression.
-    fn plain_encoding(&self) -> Encoding {
-        let mut encoding = Encoding::plain(self.len as u32);
-        if self.has_outboard {
-            encoding.codec = Codec::Outboard;
-        }
-        encoding
-    }
-
-    fn take_builder(&mut self) -> OutboardBuilder {
-        match self.builder.take() {
-            Some(builder) => *builder,
-            None if self.has_outboard => {
-                OutboardBuilder::new(self.plain_encoding().record_group_bytes())
-            }
-            None => OutboardBuilder::new(GROUP_BYTES),
-        }
-    }
-
-    async fn add_slice(&mut self, slice: Bytes) -> Result<()> {
-        if let Some(temporary) = &mut self.file {
-            let core = &self.store.core;
-            return temporary.write(&core.env, &core.guard, slice).await;
-        }
-        self.slices.push(slice.clone());
-        let builder = self.take_builder();
-        let builder = update_builder(&self.store.core.env, builder, slice).await;
-        self.builder = Some(Box::new(builder));
-        Ok(())
-    }
-
-    async fn finish_large(&mut self, trailer: Option<FragmentTrailer>) -> Result<()> {
+    /// Completes and syncs the verified file, and installs it.
+    async fn finish_file(&mut self, footer: Footer, hashes: Bytes) -> Result<()> {
         let core = self.store.core.clone();
-        let Some(temporary) = &mut self.file else {
-            return Ok(());
-        };
-        let encoding = temporary.finish(&core.guard, trailer).await?;
+        let temporary = self.file.as_mut().expect("the fragment gets a file");
         let path = temporary.path.clone();
-        let id = self.id;
-        // Keep an intact record, unless this write adds compression.
+        let rest = std::mem::take(&mut self.unwritten);
+        let synced = temporary.finish(&core.io, rest, hashes, &footer).await;
+        synced.map_err(|e| core.guard.failed_write("sync chunk", &path, &e))?;
+        self.buffer = None;
+        let Footer { id, encoding, .. } = footer;
         if let Some(stored @ Location::Pack { .. }) = core.index.get(id).await?
-            && stored.encoding().compression() >= encoding.compression()
-            && self.store.confirm(id).await?.is_some()
+            && !stored.is_superseded_by(id, encoding)
+            && confirm(&core, id, ReadRecords::All).await?.is_some()
         {
             return Ok(());
         }

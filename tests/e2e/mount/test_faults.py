@@ -353,11 +353,11 @@ def test_a_full_cluster_gives_enospc_and_still_serves_reads(cluster_in_memory, n
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["missing", "corrupt"])
 def test_a_chunk_without_a_good_copy_gives_eio_and_never_wrong_bytes(new_cluster, new_mount, fault):
-    cluster, data = new_cluster(nodes=1, env={"DFS_CHUNK_SIZE": "2MiB"}), random_bytes(6 * MIB)
+    cluster, data = new_cluster(nodes=1, env={"DFS_CHUNK_SIZE": "8MiB"}), random_bytes(24 * MIB)
     cluster.dfs("put", "-", "/f", input=data)
     node = cluster.nodes[0]
     node.stop()
-    middle = data[3 * MIB : 3 * MIB + 100]
+    middle = data[12 * MIB : 12 * MIB + 100]
     files = [path for path in (node.data / "chunks").rglob("*") if path.is_file()]
     [chunk] = [path for path in files if middle in path.read_bytes()]
     if fault == "missing":
@@ -368,8 +368,8 @@ def test_a_chunk_without_a_good_copy_gives_eio_and_never_wrong_bytes(new_cluster
 
     mount = new_mount("--timeout", "10s", cluster=cluster)
     with opened(mount.path / "f", os.O_RDONLY) as fd:
-        assert os.pread(fd, 100, 5 * MIB) == data[5 * MIB :][:100]
-        assert errno_of(os.pread, fd, 100, 3 * MIB) == "EIO"
+        assert os.pread(fd, 100, 20 * MIB) == data[20 * MIB :][:100]
+        assert errno_of(os.pread, fd, 100, 12 * MIB) == "EIO"
         assert os.fstat(fd).st_size == len(data)
         assert os.pread(fd, MIB, 0) == data[:MIB]
     assert errno_of((mount.path / "f").read_bytes) == "EIO"

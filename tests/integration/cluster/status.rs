@@ -43,7 +43,7 @@ mod slow {
     #[test]
     fn lost_data_is_red_and_named_until_its_file_is_replaced() {
         let mut cluster = Cluster::start(3);
-        cluster.write("a", &bytes(1, 2_000_000));
+        cluster.write("a", &bytes(1, 4_200_000));
         cluster.write("b", b"other");
         cluster.dfs(&["put", "--ack", "all", "a", "/secret/"]).ok();
         // The leaders of both shards list the chunk, which must count once.

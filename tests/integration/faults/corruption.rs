@@ -14,8 +14,8 @@ const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
 const FILES: [(&str, u64, usize); 4] = [
     ("packed", 1, 60_000),
     ("packed2", 2, 200_000),
-    ("large", 3, 2_000_000),
-    ("large2", 4, 3_000_000),
+    ("large", 3, 4_200_000),
+    ("large2", 4, 4_300_000),
 ];
 
 fn with_files() -> Cluster {

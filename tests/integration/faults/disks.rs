@@ -189,7 +189,7 @@ fn an_added_disk_takes_its_share_of_compressed_fragments() {
     }
     cluster.dfs(&["put", "-q", "-r", "t", "/t"]).ok();
     until_node_has(&cluster, 0, 12);
-    let dirs = ["a/chunks", "b/chunks"].map(|dir| cluster.path(dir));
+    let dirs = ["a", "b"].map(|dir| cluster.path(dir));
     let bytes_in = |dir: &Path| tree(dir).values().map(Vec::len).sum::<usize>();
     let before = bytes_in(&dirs[0]);
     assert!(before < 12 << 19, "{before}");
@@ -200,11 +200,10 @@ fn an_added_disk_takes_its_share_of_compressed_fragments() {
     until(HEALTHY_WITHIN, "the chunks have moved", || {
         cluster.log(0).contains("rebalanced the chunk disks")
     });
-    let [old, new] = dirs.map(|dir| bytes_in(&dir));
-    assert!(
-        old + new == before && new > before / 4 && old >= new,
-        "{old} {new} {before}"
-    );
+    // Four to six of the twelve fragments, still compressed. The old disk's pack is not compacted yet.
+    let percent = bytes_in(&dirs[1]) * 100 / before;
+    assert!((30..55).contains(&percent), "{percent} % of {before}");
+    until_node_has(&cluster, 0, 12);
     cluster.until_health("green", HEALTHY_WITHIN);
     // Every read needs the fragments of the first node now.
     cluster.kill(2);

@@ -118,12 +118,14 @@ fn a_file_with_too_few_fragments_is_named_and_returns_with_a_node() {
     cluster
         .dfs(&["put", "-qr", "--ack", "all", "tree", "/coded/tree"])
         .ok();
-    let fragments = cluster.members[1].files("chunks");
-    assert_eq!(fragments.len(), 1, "{fragments:?}");
-    let intact = std::fs::read(&fragments[0]).unwrap();
-    assert!(intact.len() < 3 * MIB / 2 * 101 / 100);
+    let packs = cluster.members[1].files("packs");
+    assert_eq!(packs.len(), 1, "{packs:?}");
+    let pack = std::fs::read(&packs[0]).unwrap();
+    // The pack starts with 64 KiB of tombstone slots.
+    assert!(pack.len() < (64 << 10) + 3 * MIB / 2 * 101 / 100);
+    let intact = &pack[pack.len() - 3 * MIB / 2..];
     cluster.kill(2);
-    flip(&fragments[0], MIB as u64, 1);
+    flip(&packs[0], MIB as u64, 1);
 
     let get = cluster.dfs(&["get", "/coded/tree/file", "back"]);
     assert!(
@@ -144,7 +146,7 @@ fn a_file_with_too_few_fragments_is_named_and_returns_with_a_node() {
     cluster.run(2);
     cluster.assert_same_tree(0, "tree", "/coded/tree");
     until_fsck_is_clean(&cluster);
-    assert!(std::fs::read(&fragments[0]).unwrap() == intact);
+    assert!(std::fs::read(&packs[0]).unwrap().ends_with(intact));
 }
 
 mod slow {

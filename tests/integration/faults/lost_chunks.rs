@@ -5,6 +5,9 @@ use crate::support::{Node, bytes, until};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// Too much for a pack, so the chunk gets a file.
+const FILE_BYTES: usize = 4_200_000;
+
 /// Returns the node's only chunk file.
 fn chunk_file(node: &Node) -> PathBuf {
     fn find(dir: &Path, found: &mut Vec<PathBuf>) {
@@ -26,7 +29,7 @@ fn chunk_file(node: &Node) -> PathBuf {
 #[test]
 fn a_lost_chunk_file_is_reported_and_repaired_by_a_put() {
     let mut node = Node::start();
-    node.write("a", &bytes(1, 2_000_000));
+    node.write("a", &bytes(1, FILE_BYTES));
     node.dfs(&["put", "a", "/a"]).ok();
     assert_eq!(node.dfs(&["--json", "status"]).json()["health"], "yellow");
     assert_eq!(node.stop(), 0);
@@ -49,7 +52,7 @@ fn a_lost_chunk_file_is_reported_and_repaired_by_a_put() {
         || node.dfs(&["--json", "status"]).json()["health"] == "yellow",
     );
     node.dfs(&["get", "-f", "/a", "back"]).ok();
-    assert!(std::fs::read(node.path("back")).unwrap() == bytes(1, 2_000_000));
+    assert!(std::fs::read(node.path("back")).unwrap() == bytes(1, FILE_BYTES));
     node.dfs(&["fsck"]).ok();
 }
 
@@ -57,7 +60,7 @@ fn a_lost_chunk_file_is_reported_and_repaired_by_a_put() {
 #[test]
 fn fsck_names_a_file_of_a_child_shard_once() {
     let mut node = Node::start();
-    node.write("a", &bytes(1, 2_000_000));
+    node.write("a", &bytes(1, FILE_BYTES));
     node.dfs(&["put", "a", "/dir/"]).ok();
     node.dfs(&["shard", "split", "/dir"]).ok();
     assert_eq!(files_without_the_chunk(&mut node), ["/dir/a"]);
@@ -67,7 +70,7 @@ fn fsck_names_a_file_of_a_child_shard_once() {
 #[test]
 fn fsck_names_the_path_of_a_file_that_has_a_hidden_copy() {
     let mut node = Node::start();
-    node.write("a", &bytes(1, 2_000_000));
+    node.write("a", &bytes(1, FILE_BYTES));
     node.dfs(&["put", "a", "/dir/"]).ok();
     node.dfs(&["mkdir", "/other"]).ok();
     node.dfs(&["shard", "split", "/other"]).ok();
@@ -80,7 +83,7 @@ fn fsck_names_the_path_of_a_file_that_has_a_hidden_copy() {
 #[test]
 fn fsck_names_a_file_that_only_a_snapshot_holds() {
     let mut node = Node::start();
-    node.write("a", &bytes(1, 2_000_000));
+    node.write("a", &bytes(1, FILE_BYTES));
     node.dfs(&["put", "a", "/dir/"]).ok();
     node.dfs(&["snapshot", "create", "/", "s"]).ok();
     node.dfs(&["rm", "-rf", "--purge", "/dir"]).ok();
@@ -91,7 +94,7 @@ fn fsck_names_a_file_that_only_a_snapshot_holds() {
 #[test]
 fn fsck_checks_a_purged_shard_that_stays_for_a_snapshot() {
     let mut node = Node::start();
-    node.write("a", &bytes(1, 2_000_000));
+    node.write("a", &bytes(1, FILE_BYTES));
     node.dfs(&["put", "a", "/dir/"]).ok();
     node.dfs(&["shard", "split", "/dir"]).ok();
     node.dfs(&["snapshot", "create", "/", "s"]).ok();
@@ -130,7 +133,7 @@ mod slow {
     #[test]
     fn chunks_of_removed_files_go_after_gc_now() {
         let node = Node::start();
-        node.write("a", &bytes(1, 2_000_000));
+        node.write("a", &bytes(1, FILE_BYTES));
         node.write("b", &bytes(2, 100_000));
         node.write("c", &bytes(3, 100_000));
         node.dfs(&["put", "a", "b", "c", "/"]).ok();

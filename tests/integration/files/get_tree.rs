@@ -247,7 +247,9 @@ fn a_corrupt_range_is_never_returned() {
     let data = bytes(1, 3_000_000);
     node.write("f", &data);
     node.dfs(&["put", "f", "/f"]).ok();
-    flip(&node.data_files("chunks")[0], 2_000_000, 1);
+    let pack = &node.data_files("packs")[0];
+    let start = crate::support::find(pack, &data[..64]).unwrap();
+    flip(pack, start + 2_000_000, 1);
     let cat = |range| {
         let mut command = node.command(&["cat", "--range", range, "/f"]);
         command.output().unwrap()

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The least memory for one upload. Smaller chunks would go into packs, which are not made for bulk
-/// data. If a share is too small to give each upload this much, they take turns.
+/// The least memory for one upload. Smaller chunks would cost too many requests and
+/// references. If a share is too small to give each upload this much, they take turns.
 pub(super) const SHARE_BYTES_MIN: u64 = SMALL_CHUNK_BYTES_MAX;
 /// The smallest buffer that is reused. The allocator already caches smaller ones.
 const POOLED_BYTES_MIN: usize = 256 << 10;

@@ -4,6 +4,10 @@
 //! Ordering within a batch: a new record is durable before an older record of the same chunk gets
 //! its tombstone; each change is durable before it enters the index; and the index is updated
 //! before the caller gets its reply.
+//!
+//! A commit costs a hard disk three seeks, however small it is. So on such a disk the appender first
+//! waits for as many operations as recent commits have seen, but for no longer than the last commit
+//! took. ext4's journal batches its syncs in a similar way. A lone writer does not wait.
 
 use crate::chunks::core::Core;
 use crate::chunks::index::batch::IndexBatch;
@@ -17,6 +21,7 @@ use dfs_core::error::Result;
 use dfs_core::types::FragmentId;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 /// Bytes before the start of a batch that are also dropped from the page cache. The kernel drops
@@ -33,11 +38,16 @@ const ACTIVE_DEAD_BYTES_MAX: u64 = 4 << 20;
 const BATCH_OPS_MAX: usize = 1_024;
 /// Maximum bytes in one group commit. More would save few syncs, and delay all chunks in it.
 const BATCH_BYTES_MAX: u64 = 16 << 20;
+/// Maximum wait for further operations: about one small commit of a hard disk.
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(40);
 
 pub(crate) struct Appender {
-    pub core: Arc<Core>,
+    core: Arc<Core>,
     /// Larger than the number of any pack on disk.
-    pub next_pack: u64,
+    next_pack: u64,
+    /// The most operations that were lately in one batch or queued behind it.
+    expected_ops: usize,
+    last_commit_time: Duration,
 }
 
 /// A record to append, with the reply channels of all puts of its chunk.
@@ -58,6 +68,15 @@ struct PendingTombstone {
 }
 
 impl Appender {
+    pub fn new(core: Arc<Core>, next_pack: u64) -> Appender {
+        Appender {
+            core,
+            next_pack,
+            expected_ops: 0,
+            last_commit_time: Duration::ZERO,
+        }
+    }
+
     /// Runs until the store is dropped.
     pub async fn run(mut self, mut ops: mpsc::Receiver<Op>, mut stop: watch::Receiver<()>) {
         let core = self.core.clone();
@@ -72,11 +91,29 @@ impl Appender {
                 _ = ops.recv_many(&mut queued, free) => {}
                 () = std::future::ready(()), if has_work => {}
             }
+            if core.io.seeks {
+                self.wait_for_more(&mut ops, &mut queued).await;
+            }
             let _appending = core.appending.lock().await;
             let len = self.batch_len(&queued);
             let batch = queued.drain(..len).collect();
+            let started = core.env.clock.now();
             self.process_batch(batch).await;
+            self.last_commit_time = core.env.clock.now().saturating_sub(started);
+            let seen = (len + queued.len() + ops.len()).min(BATCH_OPS_MAX);
+            self.expected_ops = seen.max(self.expected_ops * 3 / 4);
         }
+    }
+
+    /// Waits briefly for the expected operations, unless the batch is full.
+    async fn wait_for_more(&self, ops: &mut mpsc::Receiver<Op>, queued: &mut Vec<Op>) {
+        let filling = async {
+            while queued.len() < self.expected_ops && self.batch_len(queued) == queued.len() {
+                // The core has a sender, so the queue is never closed.
+                ops.recv_many(queued, BATCH_OPS_MAX - queued.len()).await;
+            }
+        };
+        let _ = tokio::time::timeout(self.last_commit_time.min(COMMIT_DELAY_MAX), filling).await;
     }
 
     /// Returns how many of the operations form the next batch: at least one, and otherwise a bounded
@@ -88,7 +125,7 @@ impl Appender {
         let mut seen = HashMap::new();
         for (at, op) in ops.iter().enumerate() {
             let put = op.put.as_ref();
-            bytes = put.map_or(bytes, |put| layout::record_end(bytes, put.encoding));
+            bytes = put.map_or(bytes, |put| layout::record_end(bytes, op.id, put.encoding));
             let upload = put.filter(|put| put.moved_from.is_none());
             let codec = upload.map(|put| put.encoding.codec);
             let earlier = seen.insert(op.id, codec);
@@ -177,8 +214,7 @@ impl Appender {
             // The file would stay behind, and return after the record's removal.
             None if matches!(before, Some(Location::File { .. })) => false,
             None => before.is_none_or(|here| {
-                let adds_compression = put.encoding.compression() > here.encoding().compression();
-                adds_compression || self.core.is_unusable(&id, &here)
+                here.is_superseded_by(id, put.encoding) || self.core.is_unusable(&id, &here)
             }),
         }
     }
@@ -194,7 +230,7 @@ impl Appender {
         let mut removals = Vec::new();
         let headers = written.as_deref().unwrap_or_default();
         for (append, header) in appends.iter().zip(headers) {
-            index_batch.add_record(header.address(), header.encoding);
+            index_batch.add_record(header);
             index_batch.set_location(append.id, append.before, Some(header.location()));
             // A record that compaction copied needs no tombstone: its pack will be removed.
             if let Some(Location::Pack { address, encoding }) = append.before
@@ -235,11 +271,11 @@ impl Appender {
                 encoding: put.encoding,
                 id: *id,
             };
-            parts.extend(record::parts(&header, &put.outboard, &put.data));
+            parts.extend(record::parts(&header, &put.hashes, &put.data));
             headers.push(header);
             offset = header.end();
         }
-        if let Err(error) = file.write_bulk_sync(start, parts).await {
+        if let Err(error) = self.core.io.write_sync(&*file, start, parts).await {
             let path = self.core.packs.path(pack);
             let error = self.core.guard.failed_write("write to pack", &path, &error);
             // Truncate the partial write. If that fails too, stop appending to this pack.
@@ -263,8 +299,9 @@ impl Appender {
         let options = &self.core.options;
         let records = appends.len() as u32;
         if let Some((active, row)) = self.active() {
-            let encodings = appends.iter().map(|append| append.put.encoding);
-            let end = encodings.fold(row.end, layout::record_end);
+            let end = appends.iter().fold(row.end, |end, append| {
+                layout::record_end(end, append.id, append.put.encoding)
+            });
             // One tombstone slot is reserved for the retirement marker.
             let has_slots = row.records.saturating_add(records) < row.slots;
             if has_slots && (row.records == 0 || end <= options.pack_bytes_max) {

@@ -7,6 +7,7 @@
 
 use crate::chunks::core::{Core, acquire, stopped};
 use crate::chunks::corruption::ReadFailure;
+use crate::chunks::io::ReadPlan;
 use crate::chunks::layout::{Tombstone, data_start};
 use crate::chunks::pack::ops::Put;
 use crate::chunks::pack::scan::{Scan, Step};
@@ -16,6 +17,8 @@ use tokio::sync::{oneshot, watch};
 
 /// Maximum number of record copies in flight.
 const MOVES_MAX: usize = 32;
+/// Their bytes: one batch of the appender. The rest of the memory budget stays free for new chunks.
+const MOVED_BYTES_MAX: u64 = 16 << 20;
 
 /// Pause before a compaction that failed, as for lack of space, is tried again.
 const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_secs(30);
@@ -59,6 +62,7 @@ async fn compact(core: &Core, pack: u64) -> Result<bool> {
         return Ok(false);
     }
     core.index.flush_if_space().await?;
+    core.large.open.evict_pack(pack);
     core.packs.remove(pack).await?;
     Ok(true)
 }
@@ -85,6 +89,7 @@ async fn copy_live(core: &Core, pack: u64, range: std::ops::Range<u64>) -> Resul
     let len_max = core.options.chunk_bytes_max;
     let mut scan = Scan::new(core.env.clone(), file, pack, range, false, len_max);
     let mut moves = Vec::new();
+    let mut moved_bytes = 0;
     while let Some(step) = scan.next().await {
         // A record with a corrupt header stays live, so the pack is kept.
         let Step::Record(header) = step else { continue };
@@ -93,7 +98,8 @@ async fn copy_live(core: &Core, pack: u64, range: std::ops::Range<u64>) -> Resul
             continue;
         }
         let permit = acquire(&core.queued_bytes, header.encoding.stored_len).await;
-        let record = match core.read_record(address, header.encoding, header.id).await {
+        // Through the page cache, in which the scan has read ahead.
+        let record = match core.read_record(header, &ReadPlan::default()).await {
             Ok(record) => record,
             Err(ReadFailure::Corrupt(corruption)) => {
                 core.report_corruption(header.id, corruption);
@@ -104,13 +110,15 @@ async fn copy_live(core: &Core, pack: u64, range: std::ops::Range<u64>) -> Resul
         };
         let put = Put {
             data: vec![record.stored],
-            outboard: record.outboard,
+            hashes: record.hashes,
             encoding: header.encoding,
             moved_from: Some(address),
-            _permit: Some(permit),
+            _permits: [Some(permit), None],
         };
         moves.push(core.enqueue(header.id, Some(put)).await);
-        if moves.len() >= MOVES_MAX {
+        moved_bytes += u64::from(header.encoding.stored_len);
+        if moves.len() >= MOVES_MAX || moved_bytes >= MOVED_BYTES_MAX {
+            moved_bytes = 0;
             wait_for_moves(&mut moves).await?;
         }
     }

@@ -6,6 +6,7 @@ use crate::chunks::disks::disk::{Setup, describe};
 use crate::chunks::disks::files::DiskList;
 use crate::chunks::disks::set::{ChunkDisks, Working};
 use crate::chunks::hash::{FIRST_HASH, next_page};
+use crate::chunks::io::ReadPlan;
 use crate::chunks::store::ChunkStore;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{ChunkHash, FragmentId};
@@ -155,7 +156,7 @@ impl ChunkDisks {
 
     /// Writes a fragment of one disk again, with its compression, to the disk that gets its writes.
     pub(super) async fn copy_from(&self, id: FragmentId, store: &ChunkStore) -> Result<()> {
-        let mut reader = store.open_read(id).await?;
+        let mut reader = store.open_for(id, &ReadPlan::BACKGROUND).await?;
         let mut writer = self
             .begin(id, reader.chunk_len(), reader.compression())
             .await?;

@@ -165,10 +165,16 @@ impl ChunkDisk {
         let index = setup.env.run_blocking(opening).await?;
         let health = locked.disk.health.clone();
         let failing = health.clone();
-        let options = ChunkOptions {
+        let mut options = ChunkOptions {
             on_fatal: Arc::new(move |_, error| failing.fail(describe(error))),
             ..setup.options.clone()
         };
+        // A full disk that has no reserve for a pack may be unable to compact. A file frees its space
+        // without that.
+        let space = locked.disk.space(dir).await;
+        if space.is_ok_and(|space| reserved_bytes(space.total) < options.pack_bytes_max) {
+            options.buffer_bytes_max = 0;
+        }
         let env = Env {
             disk: locked.disk,
             ..setup.env.clone()

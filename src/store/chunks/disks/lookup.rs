@@ -5,6 +5,7 @@
 use crate::chunks::disks::set::ChunkDisks;
 use crate::chunks::hash::{first_page, next_page};
 use crate::chunks::index::rows::ChunkUsage;
+use crate::chunks::io::ReadPlan;
 use crate::chunks::layout::fragment_len;
 use crate::chunks::reader::ChunkReader;
 use crate::chunks::store::ChunkStore;
@@ -170,13 +171,6 @@ impl ChunkDisks {
         )
     }
 
-    /// See [`ChunkStore::outboard`].
-    pub fn outboard(&self, range: ChunkRange) -> BoxFuture<'_, Result<Bytes>> {
-        self.read_any(range.chunk.into(), move |store| async move {
-            store.outboard(range).await
-        })
-    }
-
     /// See [`ChunkStore::read_with_outboards`]. The ranges are those of `replica`.
     pub fn read_with_outboards<'a>(
         &'a self,
@@ -192,7 +186,15 @@ impl ChunkDisks {
 
     /// See [`ChunkStore::open_read`].
     pub fn open_read(&self, id: FragmentId) -> BoxFuture<'_, Result<ChunkReader>> {
-        self.read_any(id, move |store| async move { store.open_read(id).await })
+        self.open_for(id, ReadPlan::default())
+    }
+
+    /// See [`ChunkStore::open_for`].
+    pub fn open_for(&self, id: FragmentId, plan: ReadPlan) -> BoxFuture<'_, Result<ChunkReader>> {
+        self.read_any(id, move |store| {
+            let plan = plan.clone();
+            async move { store.open_for(id, &plan).await }
+        })
     }
 
     /// See [`ChunkStore::verify`].

@@ -358,6 +358,7 @@ pub(super) fn divide_open_files(options: &ChunkOptions, disks: usize) -> ChunkOp
         large_writers_max: share(options.large_writers_max),
         open_chunks_max: share(options.open_chunks_max),
         open_packs_max: share(options.open_packs_max),
+        page_cache_bytes: options.page_cache_bytes / disks.max(1) as u64,
         ..options.clone()
     }
 }

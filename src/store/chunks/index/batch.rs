@@ -1,8 +1,8 @@
 //! Stages index changes, and keeps the counters of the pack rows in step with them.
 
 use crate::chunks::index::Index;
-use crate::chunks::index::rows::{Location, PackRow, RecordAddress, Update};
-use crate::chunks::layout::{Encoding, record_end};
+use crate::chunks::index::rows::{Location, PackRow, Update};
+use crate::chunks::layout::RecordHeader;
 use dfs_core::types::FragmentId;
 use std::collections::BTreeMap;
 
@@ -32,18 +32,18 @@ impl<'a> IndexBatch<'a> {
     }
 
     /// Counts a record as dead: no location points to it any more.
-    pub fn mark_dead(&mut self, address: RecordAddress, encoding: Encoding) {
-        if let Some(row) = self.row(address.pack) {
+    pub fn mark_dead(&mut self, header: &RecordHeader) {
+        if let Some(row) = self.row(header.pack) {
             row.dead_records += 1;
-            row.dead_bytes += record_end(address.offset, encoding) - address.offset;
+            row.dead_bytes += header.end() - header.offset;
         }
     }
 
     /// Counts a record that extends its pack.
-    pub fn add_record(&mut self, address: RecordAddress, encoding: Encoding) {
-        if let Some(row) = self.row(address.pack) {
+    pub fn add_record(&mut self, header: &RecordHeader) {
+        if let Some(row) = self.row(header.pack) {
             row.records += 1;
-            row.end = record_end(address.offset, encoding);
+            row.end = header.end();
         }
     }
 
@@ -57,7 +57,7 @@ impl<'a> IndexBatch<'a> {
         if let Some(Location::Pack { address, encoding }) = before
             && before != after
         {
-            self.mark_dead(address, encoding);
+            self.mark_dead(&RecordHeader::at(address, id, encoding));
         }
         self.update.chunks.push((id, before, after));
     }

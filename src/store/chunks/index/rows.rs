@@ -34,6 +34,22 @@ impl Location {
         }
     }
 
+    /// Returns the pack of a record, or `None` for a file.
+    pub fn pack(&self) -> Option<u64> {
+        match self {
+            Location::Pack { address, .. } => Some(address.pack),
+            Location::File { .. } => None,
+        }
+    }
+
+    /// Returns whether a new copy replaces this record even if it is intact. It does if it adds
+    /// compression. Parity always does unless it would drop that, because parity that was computed
+    /// wrongly still matches its own checksums.
+    pub fn is_superseded_by(&self, id: FragmentId, new: Encoding) -> bool {
+        let stored = self.encoding().compression();
+        new.compression() > stored || (id.is_parity() && new.compression() == stored)
+    }
+
     /// Returns the bytes of the entire chunk.
     pub fn chunk_len(&self) -> u64 {
         self.encoding().chunk_len.into()
@@ -41,6 +57,16 @@ impl Location {
 }
 
 impl RecordHeader {
+    /// Returns the header that the record of an index row must have.
+    pub fn at(address: RecordAddress, id: FragmentId, encoding: Encoding) -> RecordHeader {
+        RecordHeader {
+            pack: address.pack,
+            offset: address.offset,
+            id,
+            encoding,
+        }
+    }
+
     pub fn address(&self) -> RecordAddress {
         RecordAddress {
             pack: self.pack,

@@ -1,9 +1,11 @@
-//! Reads one chunk file: its footer, frame table and hashes, and then verified ranges of its data.
+//! Reads one fragment with an outboard, from its file or its record: its frame table and hashes, and
+//! then verified ranges of its data.
 
 use crate::chunks::corruption::Corruption;
 use crate::chunks::hash::run_hashing;
+use crate::chunks::io::PlannedReads;
 use crate::chunks::large::frame_cache::FrameCache;
-use crate::chunks::large::frames::{ENTRY_BYTES, FrameTable};
+use crate::chunks::large::frames::FrameTable;
 use crate::chunks::large::outboard::{Outboard, OutboardBuilder};
 use crate::chunks::large::verifier::Verifier;
 use crate::chunks::layout::{Codec, Footer, HEADER_BYTES};
@@ -12,9 +14,8 @@ use dfs_env::{DiskFile, Env};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-/// An open chunk file whose outboard was verified.
+/// An open fragment whose outboard was verified. It stays readable if its file or pack is removed.
 pub struct LargeChunk {
     pub data: FileData,
     pub verifier: Verifier,
@@ -22,11 +23,18 @@ pub struct LargeChunk {
     pub outboard_corrupt: bool,
 }
 
-/// The unverified data of a chunk file.
+/// Where the parts of a fragment are.
+pub struct Place {
+    pub path: PathBuf,
+    pub file: Arc<dyn DiskFile>,
+    pub data_offset: u64,
+    pub hashes_offset: u64,
+}
+
+/// The unverified data of a fragment.
 pub struct FileData {
     env: Env,
-    pub path: PathBuf,
-    file: Arc<dyn DiskFile>,
+    pub place: Place,
     pub footer: Footer,
     /// Bytes that are read and verified at once; whole groups.
     pub slice_bytes: u64,
@@ -34,28 +42,26 @@ pub struct FileData {
     frames: Option<FrameTable>,
     cache: Arc<FrameCache>,
     cache_key: u64,
-    /// Bytes read since the file was opened. The first pass over a chunk bypasses the page
-    /// cache, so that a scan of all chunks does not evict the frequently read ones.
-    read_bytes: AtomicU64,
 }
 
 impl LargeChunk {
-    /// Reads and verifies what follows the data. The outboard of a replica is recomputed from the
-    /// data if the stored one is corrupt.
-    pub async fn open(mut data: FileData, footer_corrupt: bool) -> Result<Self, Corruption> {
+    /// Verifies the `hashes`, as far as they could be read. The footer must be valid. The outboard of a
+    /// replica is recomputed from the data if the stored one is corrupt.
+    pub async fn open(
+        mut data: FileData,
+        reads: &PlannedReads,
+        hashes: &[u8],
+        footer_corrupt: bool,
+    ) -> Result<Self, Corruption> {
         let footer = data.footer;
-        if !footer.is_valid() {
-            return Err(Corruption::new(&data.path, 0, "its footer is corrupt"));
-        }
-        data.frames = data.read_frame_table().await?;
-        let at = verifier_offset(&footer);
-        let stored = data.read_exact(at, Verifier::encoded_len(&footer)).await;
-        let stored = stored.ok().and_then(|it| Verifier::decode(&footer, &it));
+        let (frames, stored) = decode_hashes(&footer, hashes)
+            .ok_or_else(|| data.corrupt_hashes("its frame table is corrupt"))?;
+        data.frames = frames;
         let outboard_corrupt = footer_corrupt || stored.is_none();
         let verifier = if outboard_corrupt && !footer.id.chunk.redundancy.is_erasure_coded() {
-            Verifier::Replica(data.compute_outboard().await?)
+            Verifier::Replica(data.compute_outboard(reads).await?)
         } else {
-            stored.ok_or_else(|| Corruption::new(&data.path, at, "its outboard is corrupt"))?
+            stored.ok_or_else(|| data.corrupt_hashes("its outboard is corrupt"))?
         };
         Ok(LargeChunk {
             data,
@@ -65,49 +71,47 @@ impl LargeChunk {
     }
 
     /// Reads and verifies a range that lies within the fragment and is not empty.
-    pub async fn read(self: &Arc<Self>, range: Range<u64>) -> Result<Bytes, Corruption> {
+    pub async fn read(
+        self: &Arc<Self>,
+        reads: &PlannedReads,
+        range: Range<u64>,
+    ) -> Result<Bytes, Corruption> {
         let slice_end = |at: u64| (at + 1).next_multiple_of(self.data.slice_bytes);
         if range.end <= slice_end(range.start) {
-            return self.read_slice(range).await;
+            return self.read_slice(reads, range).await;
         }
         let mut out = BytesMut::with_capacity((range.end - range.start) as usize);
         let mut at = range.start;
         while at < range.end {
-            let slice = self.read_slice(at..slice_end(at).min(range.end)).await?;
-            at += slice.len() as u64;
-            out.extend_from_slice(&slice);
+            let end = slice_end(at).min(range.end);
+            out.extend_from_slice(&self.read_slice(reads, at..end).await?);
+            at = end;
         }
         Ok(out.freeze())
     }
 
-    /// Returns whether a range can be read without verification: the footer proves that the file is
-    /// this chunk's, and the offsets in it are those of the chunk.
+    /// Returns whether a range can be read without verification: the footer or the record's header
+    /// proves that the data is this chunk's, and the offsets in it are those of the chunk.
     pub fn is_readable_as_stored(&self) -> bool {
         !self.outboard_corrupt && self.data.frames.is_none()
     }
 
-    /// Reads a range without verifying it. Needs [`LargeChunk::is_readable_as_stored`].
-    pub async fn read_unverified(&self, range: Range<u64>) -> Result<Bytes, Corruption> {
-        let range = range.start as usize..range.end as usize;
-        self.data.read_stored(range).await
-    }
-
     /// Reads a range of at most one slice's groups and verifies it.
-    async fn read_slice(self: &Arc<Self>, range: Range<u64>) -> Result<Bytes, Corruption> {
+    async fn read_slice(
+        self: &Arc<Self>,
+        reads: &PlannedReads,
+        range: Range<u64>,
+    ) -> Result<Bytes, Corruption> {
         let data = &self.data;
-        let aligned = self
-            .verifier
-            .chunk_outboard()
-            .align_to_groups(range.clone());
-        let start = aligned.start;
-        let end = aligned.end.min(data.footer.fragment_len());
-        let read = data.read(start..end).await?;
+        let groups = data.groups_of(&range);
+        let start = groups.start;
+        let read = data.read(reads, groups).await?;
         let chunk = self.clone();
         let slice = read.clone();
         let check = move || chunk.verifier.check(start, &slice);
         if let Err(at) = run_hashing(&data.env, read.len(), check).await {
-            let reason = "the data does not match its hash";
-            return Err(Corruption::new(&data.path, data.file_offset(at), reason));
+            let at = data.file_range(&(at..at + 1)).start;
+            return Err(data.corruption(at, "the data does not match its hash"));
         }
         Ok(read.slice((range.start - start) as usize..(range.end - start) as usize))
     }
@@ -116,74 +120,77 @@ impl LargeChunk {
 impl FileData {
     pub fn new(
         env: Env,
-        path: PathBuf,
-        file: Arc<dyn DiskFile>,
+        place: Place,
         footer: Footer,
         slice_bytes: u64,
         cache: Arc<FrameCache>,
     ) -> FileData {
         FileData {
             env,
-            path,
-            file,
+            place,
             footer,
             slice_bytes: slice_bytes.next_multiple_of(footer.group_bytes.into()),
             frames: None,
             cache_key: cache.new_file_key(),
             cache,
-            read_bytes: AtomicU64::new(0),
         }
     }
 
-    async fn read_frame_table(&self) -> Result<Option<FrameTable>, Corruption> {
-        let footer = &self.footer;
-        if footer.encoding.codec != Codec::Zstd {
-            return Ok(None);
-        }
-        let at = u64::from(footer.encoding.stored_len);
-        let table = self.read_exact(at, frame_table_bytes(footer)).await?;
-        FrameTable::decode(&table, footer.group_bytes.into(), footer.fragment_len(), at)
-            .map(Some)
-            .ok_or_else(|| Corruption::new(&self.path, at, "its frame table is corrupt"))
+    /// Describes corruption of the frame table or the outboard.
+    pub fn corrupt_hashes(&self, reason: &str) -> Corruption {
+        self.corruption(self.place.hashes_offset, reason)
     }
 
-    async fn compute_outboard(&self) -> Result<Outboard, Corruption> {
+    fn corruption(&self, file_offset: u64, reason: impl Into<String>) -> Corruption {
+        Corruption::new(&self.place.path, file_offset, reason)
+    }
+
+    async fn compute_outboard(&self, reads: &PlannedReads) -> Result<Outboard, Corruption> {
         let len = self.footer.fragment_len();
         let mut builder = OutboardBuilder::new(self.footer.group_bytes.into());
         for at in (0..len).step_by(self.slice_bytes as usize) {
-            let slice = self.read(at..len.min(at + self.slice_bytes)).await?;
+            let slice = self.read(reads, at..len.min(at + self.slice_bytes)).await?;
             builder = update_builder(&self.env, builder, slice).await;
         }
         let (found, outboard) = builder.finish();
         if found != self.footer.id.chunk.hash {
             let reason = "neither its data nor its outboard match its hash";
-            return Err(Corruption::new(&self.path, 0, reason));
+            return Err(self.corruption(self.place.data_offset, reason));
         }
         Ok(outboard)
     }
 
-    /// Returns where the group at `offset` of the fragment, or its frame, starts in the file.
-    fn file_offset(&self, offset: u64) -> u64 {
-        match &self.frames {
-            Some(frames) => frames.select(&(offset..offset + 1)).stored_range().start as u64,
-            None => offset,
-        }
+    /// Expands a range to group boundaries, and cuts it at the end of the fragment.
+    fn groups_of(&self, range: &Range<u64>) -> Range<u64> {
+        let group_bytes = u64::from(self.footer.group_bytes);
+        let end = range.end.next_multiple_of(group_bytes);
+        range.start / group_bytes * group_bytes..end.min(self.footer.fragment_len())
     }
 
-    /// Reads a range of the fragment, and decompresses it if necessary.
-    async fn read(&self, range: Range<u64>) -> Result<Bytes, Corruption> {
+    /// Returns where a range of the fragment, or its frames, are in the file.
+    fn file_range(&self, range: &Range<u64>) -> Range<u64> {
+        let at = self.place.data_offset;
+        let Some(frames) = &self.frames else {
+            return at + range.start..at + range.end;
+        };
+        let stored = frames.select(range).stored_range();
+        at + stored.start as u64..at + stored.end as u64
+    }
+
+    /// Reads a range of the fragment that is not empty, and decompresses it if necessary.
+    pub async fn read(&self, reads: &PlannedReads, range: Range<u64>) -> Result<Bytes, Corruption> {
         let wanted = range.start as usize..range.end as usize;
         let Some(table) = &self.frames else {
-            return self.read_stored(wanted).await;
+            return self.read_stored(reads, &range).await;
         };
         let frames = table.select(&range);
         let covered = frames.plain_range();
         if covered == wanted {
-            return self.read_frames(frames).await;
+            return self.read_frames(reads, frames).await;
         }
         let plain = match self.cache.get(self.cache_key, &covered) {
             Some(plain) => plain,
-            None => self.read_frames(frames).await?,
+            None => self.read_frames(reads, frames).await?,
         };
         // Copy, so that a short read does not hold the memory of a long frame.
         let part = Bytes::copy_from_slice(&plain[wanted.start - covered.start..][..wanted.len()]);
@@ -191,65 +198,66 @@ impl FileData {
         Ok(part)
     }
 
-    async fn read_frames(&self, frames: FrameTable) -> Result<Bytes, Corruption> {
-        let stored = self.read_stored(frames.stored_range()).await?;
-        let len = frames.plain_range().len();
-        // Decompression is about half as fast as hashing.
-        let plain = run_hashing(&self.env, 2 * len, move || frames.decompress(stored)).await;
-        plain.map_err(|at| Corruption::new(&self.path, at, "a compressed frame is corrupt"))
-    }
-
-    /// Reads a range of the data as it is stored.
-    async fn read_stored(&self, range: Range<usize>) -> Result<Bytes, Corruption> {
-        let at = range.start as u64;
-        let before = self
-            .read_bytes
-            .fetch_add(range.len() as u64, Ordering::Relaxed);
-        if before >= u64::from(self.footer.encoding.stored_len) {
-            return self.read_exact(at, range.len()).await;
-        }
-        let read = self.file.read_once(at, range.len()).await;
-        self.ensure_complete(read, at, range.len())
-    }
-
-    /// Reads `len` bytes of the file.
-    async fn read_exact(&self, at: u64, len: usize) -> Result<Bytes, Corruption> {
-        self.ensure_complete(self.file.read_at(at, len).await, at, len)
-    }
-
-    /// A failed or short read is corruption.
-    fn ensure_complete(
+    async fn read_frames(
         &self,
-        read: std::io::Result<Bytes>,
-        at: u64,
-        len: usize,
+        reads: &PlannedReads,
+        frames: FrameTable,
     ) -> Result<Bytes, Corruption> {
-        let read = read.map_err(|e| Corruption::new(&self.path, at, format!("read error: {e}")))?;
-        if read.len() != len {
-            let end = at + read.len() as u64;
-            return Err(Corruption::new(&self.path, end, "the file is truncated"));
+        let covered = frames.plain_range();
+        let range = covered.start as u64..covered.end as u64;
+        let stored = self.read_stored(reads, &range).await?;
+        // Decompression is about half as fast as hashing.
+        let work = move || frames.decompress(stored);
+        let plain = run_hashing(&self.env, 2 * covered.len(), work).await;
+        let reason = "a compressed frame is corrupt";
+        plain.map_err(|at| self.corruption(self.place.data_offset + at, reason))
+    }
+
+    /// Reads a range of the fragment as it is stored. A failed or short read is corruption.
+    async fn read_stored(
+        &self,
+        reads: &PlannedReads,
+        range: &Range<u64>,
+    ) -> Result<Bytes, Corruption> {
+        let file = self.place.file.as_ref();
+        if let Some(run) = reads.run_around(range) {
+            let run = self.file_range(&self.groups_of(&run));
+            reads.prefetch(file, run).await;
+        }
+        let Range { start, end } = self.file_range(range);
+        let read = reads.read_data(file, start, (end - start) as usize, range);
+        let read = (read.await).map_err(|e| self.corruption(start, format!("read error: {e}")))?;
+        let read_end = start + read.len() as u64;
+        if read_end != end {
+            return Err(self.corruption(read_end, "the file is truncated"));
         }
         Ok(read)
     }
 }
 
+/// Parses the hashes of a fragment: its frame table if it is compressed, and its verifier unless that
+/// is corrupt. Returns `None` if the frame table is corrupt.
+pub fn decode_hashes(
+    footer: &Footer,
+    hashes: &[u8],
+) -> Option<(Option<FrameTable>, Option<Verifier>)> {
+    let (table, values) = hashes.split_at_checked(footer.frame_table_len())?;
+    let mut frames = None;
+    if footer.encoding.codec == Codec::Zstd {
+        let group_bytes = footer.group_bytes.into();
+        let stored_len = footer.encoding.stored_len.into();
+        let len = footer.fragment_len();
+        frames = Some(FrameTable::decode(table, group_bytes, len, stored_len)?);
+    }
+    Some((frames, Verifier::decode(footer, values)))
+}
+
 /// Reads the footer of a chunk file. Returns `None` if it is unreadable or does not fit the length
 /// of the file.
-pub async fn read_footer(file: &dyn DiskFile) -> Option<Footer> {
+pub async fn read_footer(file: &dyn DiskFile, reads: &PlannedReads) -> Option<Footer> {
     let at = file.len().await.ok()?.checked_sub(HEADER_BYTES)?;
-    let footer = Footer::decode(&file.read_at(at, HEADER_BYTES as usize).await.ok()?)?;
-    (verifier_offset(&footer) + Verifier::encoded_len(&footer) as u64 == at).then_some(footer)
-}
-
-fn frame_table_bytes(footer: &Footer) -> usize {
-    if footer.encoding.codec != Codec::Zstd {
-        return 0;
-    }
-    footer.fragment_len().div_ceil(footer.group_bytes.into()) as usize * ENTRY_BYTES
-}
-
-fn verifier_offset(footer: &Footer) -> u64 {
-    u64::from(footer.encoding.stored_len) + frame_table_bytes(footer) as u64
+    let footer = Footer::decode(&reads.read(file, at, HEADER_BYTES as usize).await.ok()?)?;
+    (u64::from(footer.encoding.stored_len) + footer.hashes_len() as u64 == at).then_some(footer)
 }
 
 /// Feeds a slice to an outboard builder, on the blocking pool if it is large.

@@ -1,4 +1,4 @@
-//! Pure: compresses the data of a chunk file into frames, and finds the frames of a range.
+//! Pure: compresses the data of a large fragment into frames, and finds the frames of a range.
 //!
 //! A frame normally holds one group, so a range read decompresses only what it must verify anyway.
 //! Data that repeats at a longer distance gets one frame for up to [`FRAME_GROUPS_MAX`] groups.
@@ -7,11 +7,10 @@
 //! 0 if the previous frame continues. A frame that is as long as its groups is not compressed.
 
 use crate::chunks::compression::{compress, decompress, first_group_shrinks, looks_random};
+use crate::chunks::layout::FRAME_ENTRY_BYTES;
 use bytes::Bytes;
 use std::ops::Range;
 
-/// Bytes of one entry of the frame table.
-pub const ENTRY_BYTES: usize = 4;
 /// Most groups in a frame: 2 MiB, the window of zstd's level 3. Part of the format.
 const FRAME_GROUPS_MAX: usize = 32;
 /// Of data that looks random, one in this many groups is compressed to check the estimate.
@@ -108,7 +107,7 @@ impl FrameEncoder {
     }
 }
 
-/// The position of one frame in the fragment and in the file.
+/// The position of one frame in the fragment and in the stored data.
 #[derive(Clone, Debug)]
 struct Frame {
     plain: Range<usize>,
@@ -127,8 +126,8 @@ impl FrameTable {
         let mut frames = Vec::new();
         let mut plain: Range<usize> = 0..0;
         let mut stored: Range<usize> = 0..0;
-        let (entries, _) = table.as_chunks::<ENTRY_BYTES>();
-        for groups in entries.chunk_by(|_, next| *next == [0; ENTRY_BYTES]) {
+        let (entries, _) = table.as_chunks::<FRAME_ENTRY_BYTES>();
+        for groups in entries.chunk_by(|_, next| *next == [0; FRAME_ENTRY_BYTES]) {
             plain = plain.end..usize::min(plain.end + groups.len() * group_bytes, len as usize);
             stored = stored.end..stored.end + u32::from_le_bytes(groups[0]) as usize;
             if groups.len() > FRAME_GROUPS_MAX || !(1..=plain.len()).contains(&stored.len()) {
@@ -156,12 +155,12 @@ impl FrameTable {
         self.0[0].plain.start..self.0[self.0.len() - 1].plain.end
     }
 
-    /// Returns where the frames are in the file.
+    /// Returns where the frames are in the stored data.
     pub fn stored_range(&self) -> Range<usize> {
         self.0[0].stored.start..self.0[self.0.len() - 1].stored.end
     }
 
-    /// Decompresses the bytes of [`FrameTable::stored_range`]. The error is the file offset of a
+    /// Decompresses the bytes of [`FrameTable::stored_range`]. The error is the stored offset of a
     /// frame that is malformed or does not have the length of its groups.
     pub fn decompress(&self, mut stored: Bytes) -> Result<Bytes, u64> {
         let range = self.plain_range();

@@ -1,34 +1,36 @@
-//! Large replicas and all erasure-coded fragments, stored one per file: their paths, the cache of
-//! open files, installing a finished temporary file, and removal.
+//! Fragments with an outboard, which are read in parts. This file has those that are stored one per
+//! file: their paths, installing a finished temporary file, and removal. Records share the rest.
 //!
-//! - `temporary` writes one file, and `file` reads one.
-//! - `verifier`: the hashes in a file, made of an `outboard` or a fragment's `trailer`.
+//! - `encoder` produces the stored form, and `temporary` writes it to a file.
+//! - `file` reads a fragment, and `open` keeps it for the next read.
+//! - `verifier`: the stored hashes, made of an `outboard` or a fragment's `trailer`.
 //! - `frames`, `frame_cache`: compressed data.
 
+pub(super) mod encoder;
 pub(super) mod file;
 mod frame_cache;
 pub(super) mod frames;
+mod open;
 pub(super) mod outboard;
 pub(super) mod temporary;
 pub(super) mod trailer;
-mod verifier;
+pub(super) mod verifier;
 
 use crate::chunks::corruption::{Corruption, ReadFailure, open_error};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::Index;
 use crate::chunks::index::rows::Location;
-use crate::chunks::layout::{Encoding, Footer, HEADER_BYTES, file_name};
+use crate::chunks::io::{DiskIo, PlannedReads, ReadPlan};
+use crate::chunks::layout::{Encoding, Footer, HEADER_BYTES, VALUE_BYTES, file_name};
 use crate::chunks::quarantine::Quarantine;
 use crate::retry::is_corruption;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::FragmentId;
 use dfs_env::{DiskFile, Env, OpenMode};
-use file::{FileData, LargeChunk, read_footer};
+use file::{FileData, LargeChunk, Place, read_footer};
 use frame_cache::FrameCache;
-use outboard::VALUE_BYTES;
-use parking_lot::Mutex;
-use std::collections::VecDeque;
+use open::OpenChunks;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,9 +43,8 @@ pub(super) struct LargeFiles {
     dir: PathBuf,
     group_bytes: u64,
     slice_bytes: u64,
-    open_max: usize,
-    /// Cache of at most `open_max` open chunk files, the oldest first. It is short enough to search.
-    open: Mutex<VecDeque<(FragmentId, Arc<LargeChunk>)>>,
+    io: Arc<DiskIo>,
+    pub open: OpenChunks,
     /// One lock per prefix directory, held while a file is added to it or removed. The flag is true
     /// once the directory is known to exist.
     prefixes: Vec<tokio::sync::Mutex<bool>>,
@@ -56,6 +57,7 @@ impl LargeFiles {
     pub fn new(
         env: Env,
         guard: Arc<FailStop>,
+        io: Arc<DiskIo>,
         dir: PathBuf,
         options: &crate::chunks::options::ChunkOptions,
     ) -> Self {
@@ -64,8 +66,8 @@ impl LargeFiles {
             dir,
             group_bytes: u64::from(options.group_bytes),
             slice_bytes: options.slice_bytes,
-            open_max: options.open_chunks_max,
-            open: Mutex::default(),
+            io,
+            open: OpenChunks::new(options.open_chunks_max),
             frame_cache: Arc::default(),
             prefixes: (0..256).map(|_| tokio::sync::Mutex::new(false)).collect(),
             next_temporary: AtomicU64::new(0),
@@ -141,69 +143,67 @@ impl LargeFiles {
         }
     }
 
-    /// Returns the chunk's open file, from the cache if possible.
-    pub async fn open(
-        &self,
-        id: FragmentId,
-        indexed: Encoding,
-    ) -> Result<Arc<LargeChunk>, ReadFailure> {
-        if let Some((_, chunk)) = self.open.lock().iter().rfind(|(open, _)| *open == id)
-            && chunk.data.footer.encoding == indexed
-        {
-            return Ok(chunk.clone());
-        }
-        let chunk = Arc::new(self.open_uncached(id, indexed).await?);
-        let mut open = self.open.lock();
-        open.retain(|(other, _)| *other != id);
-        open.push_back((id, chunk.clone()));
-        if open.len() > self.open_max {
-            open.pop_front();
-        }
-        Ok(chunk)
-    }
-
     /// Waits for any install or removal in this chunk's prefix directory, so that the index matches
     /// the directory.
     pub async fn wait_for_directory(&self, id: FragmentId) {
         let _held = self.prefixes[usize::from(id.chunk.hash.0[0])].lock().await;
     }
 
-    /// Evicts the chunk from the cache, so that the next read reopens its file.
-    pub fn evict(&self, id: FragmentId) {
-        self.open.lock().retain(|(other, _)| *other != id);
+    /// Returns the unverified data of a fragment in a file or a pack.
+    pub fn data_at(&self, place: Place, footer: Footer) -> FileData {
+        let cache = self.frame_cache.clone();
+        FileData::new(self.env.clone(), place, footer, self.slice_bytes, cache)
     }
 
     /// Opens a chunk file and verifies its outboard. An intact footer overrides the `indexed` encoding,
     /// because a compressed file may have replaced the one that was looked up.
-    pub async fn open_uncached(
+    pub async fn open_chunk(
         &self,
         id: FragmentId,
         indexed: Encoding,
+        reads: &PlannedReads,
     ) -> Result<LargeChunk, ReadFailure> {
         let path = self.path(id);
         let file = self.open_file(&path).await?;
-        let stored = read_footer(file.as_ref()).await;
+        let expected = self.new_footer(id, indexed);
+        if expected.is_valid() {
+            let at = u64::from(indexed.stored_len);
+            let tail = at..at + expected.hashes_len() as u64 + HEADER_BYTES;
+            reads.prefetch(file.as_ref(), tail).await;
+        }
+        let stored = read_footer(file.as_ref(), reads).await;
         let stored = stored.filter(|it| it.id == id);
-        let footer = stored.unwrap_or_else(|| self.new_footer(id, indexed));
-        let data = FileData::new(
-            self.env.clone(),
+        let footer = stored.unwrap_or(expected);
+        if !footer.is_valid() {
+            return Err(Corruption::new(&path, 0, "its footer is corrupt").into());
+        }
+        let hashes_offset = footer.encoding.stored_len.into();
+        let hashes = reads.read(file.as_ref(), hashes_offset, footer.hashes_len());
+        let hashes = hashes.await.unwrap_or_default();
+        let place = Place {
             path,
             file,
-            footer,
-            self.slice_bytes,
-            self.frame_cache.clone(),
-        );
-        Ok(LargeChunk::open(data, stored.is_none()).await?)
+            data_offset: 0,
+            hashes_offset,
+        };
+        let data = self.data_at(place, footer);
+        Ok(LargeChunk::open(data, reads, &hashes, stored.is_none()).await?)
     }
 
     /// Checks the length and footer of a chunk file, and returns its encoding. Does not read the data.
     pub async fn check_footer(&self, id: FragmentId) -> Result<Encoding, ReadFailure> {
         let path = self.path(id);
         let file = self.open_file(&path).await?;
-        match read_footer(file.as_ref()).await {
-            Some(footer) if footer.id == id => Ok(footer.encoding),
-            _ => Err(Corruption::new(&path, 0, "the file was truncated or overwritten").into()),
+        match self.footer_of(id, file.as_ref()).await {
+            Some(footer) => Ok(footer.encoding),
+            None => Err(Corruption::new(&path, 0, "the file was truncated or overwritten").into()),
         }
+    }
+
+    /// Returns the footer of a chunk file, or `None` unless it is intact and has this id.
+    pub async fn footer_of(&self, id: FragmentId, file: &dyn DiskFile) -> Option<Footer> {
+        let footer = read_footer(file, &self.io.reads(id, &ReadPlan::default())).await;
+        footer.filter(|footer| footer.id == id)
     }
 
     /// Copies a file's encoding from its footer to the index. They differ if the process died between
@@ -281,9 +281,17 @@ impl LargeFiles {
             }
             return Err(self.guard.failed_write("rename chunk", &path, &e));
         }
-        self.evict(id);
+        self.open.evict(id);
         self.sync_dir(&dir).await?;
         Ok(Some((dir_exists, before)))
+    }
+
+    /// Durably removes the file that [`LargeFiles::install`] has just moved, under the same lock.
+    pub async fn uninstall(&self, id: FragmentId) -> Result<()> {
+        let path = self.path(id);
+        let removed = self.env.disk.remove(&path).await;
+        removed.map_err(|e| self.guard.failed_write("remove chunk", &path, &e))?;
+        self.sync_dir(&self.prefix_dir(id.chunk.hash.0[0])).await
     }
 
     /// Durably removes a chunk's file if it exists, whether or not it is indexed. A file with a
@@ -314,7 +322,7 @@ impl LargeFiles {
             Err(_) if before.is_none() => return Ok(()),
             _ => {}
         }
-        self.evict(id);
+        self.open.evict(id);
         self.sync_dir(&self.prefix_dir(id.chunk.hash.0[0])).await?;
         if before.is_some() {
             index.set_file(id, before, None);

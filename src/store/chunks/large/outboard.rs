@@ -8,15 +8,13 @@
 //!
 //! Used by the read and write paths of large chunks; knows nothing of files.
 
+use crate::chunks::layout::outboard_bytes;
 use blake3::Hasher;
 use blake3::hazmat::{self, ChainingValue, HasherExt, Mode};
 use bytes::Bytes;
 use dfs_core::types::{ChunkHash, ChunkRange};
 use std::ops::Range;
 use std::sync::OnceLock;
-
-/// Bytes of one chaining value.
-pub const VALUE_BYTES: usize = 32;
 
 /// Groups below each cached inner node: the square root of a default chunk's 256. A proof then merges
 /// about 30 values instead of all.
@@ -35,15 +33,6 @@ pub struct Outboard {
     values: Vec<ChainingValue>,
     /// The value of each run of `GROUPS_PER_BRANCH` groups, computed for the first proof that needs one.
     branches: OnceLock<Vec<ChainingValue>>,
-}
-
-/// Returns the bytes of a chunk's chaining values: one per group, or none if it has only one group.
-pub fn outboard_bytes(len: u64, group_bytes: u64) -> usize {
-    if len <= group_bytes {
-        0
-    } else {
-        len.div_ceil(group_bytes) as usize * VALUE_BYTES
-    }
 }
 
 impl Outboard {

@@ -1,8 +1,8 @@
-//! Pure: what follows the bytes of an erasure-coded fragment, on the wire and in its file, and
+//! Pure: what follows the bytes of an erasure-coded fragment, on the wire and on disk, and
 //! verifies them. It comes last because the encoder knows it only at the end of the chunk.
 
-use crate::chunks::large::outboard::{Outboard, outboard_bytes};
-use crate::chunks::layout::id_suffix;
+use crate::chunks::large::outboard::Outboard;
+use crate::chunks::layout::{id_suffix, outboard_bytes};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::GROUP_BYTES;

@@ -1,8 +1,8 @@
-//! Pure: the hashes that a chunk file stores after its data, for a replica, a data fragment or a
-//! parity fragment. They are checked when the file is written and whenever it is opened.
+//! Pure: the hashes that are stored beside the data, for a replica, a data fragment or a
+//! parity fragment. They are checked when it is written and whenever it is opened.
 
 use crate::chunks::corruption::ensure_hash_matches;
-use crate::chunks::large::outboard::{Outboard, OutboardBuilder, outboard_bytes};
+use crate::chunks::large::outboard::{Outboard, OutboardBuilder};
 use crate::chunks::large::trailer::FragmentTrailer;
 use crate::chunks::layout::Footer;
 use bytes::Bytes;
@@ -64,18 +64,6 @@ impl Verifier {
             return Err(mismatch());
         }
         Ok(Verifier::Parity { trailer, own })
-    }
-
-    /// Returns the bytes of the stored form.
-    pub fn encoded_len(footer: &Footer) -> usize {
-        let group_bytes = u64::from(footer.group_bytes);
-        if footer.id.is_parity() {
-            FragmentTrailer::encoded_len(footer.id, footer.chunk_len())
-                + size_of::<ChunkHash>()
-                + outboard_bytes(footer.fragment_len(), group_bytes)
-        } else {
-            outboard_bytes(footer.chunk_len(), group_bytes)
-        }
     }
 
     pub fn encode(&self) -> Bytes {

@@ -4,11 +4,11 @@
 use crate::chunks::corruption::{Corruption, ReadFailure, open_error};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::rows::RecordAddress;
-use crate::chunks::layout::{self, Encoding, PackHeader, RecordHeader, Tombstone};
+use crate::chunks::io::PlannedReads;
+use crate::chunks::layout::{self, PackHeader, RecordHeader, Tombstone};
 use crate::retry::{is_corruption, open_with_retries};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::FragmentId;
 use dfs_env::{Disk, DiskFile, OpenMode};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -206,30 +206,31 @@ impl Packs {
         }
     }
 
-    /// Checks the header of a record, and returns the `len` unverified bytes that follow it.
+    /// Describes the corruption of a record.
+    pub fn corruption(&self, header: &RecordHeader, reason: impl Into<String>) -> Corruption {
+        Corruption::new(&self.path(header.pack), header.offset, reason)
+    }
+
+    /// Reads the unverified bytes of a record from its header up to `end`, or to the end of the pack.
     pub async fn read_raw(
         &self,
-        address: RecordAddress,
-        encoding: Encoding,
-        id: FragmentId,
-        len: u64,
-    ) -> Result<Bytes, ReadFailure> {
-        let path = self.path(address.pack);
-        let corrupt =
-            |reason: &str| ReadFailure::from(Corruption::new(&path, address.offset, reason));
-        let file = self.file_of(address).await?;
-        let bytes = (layout::HEADER_BYTES + len) as usize;
-        let read = file.read_at(address.offset, bytes).await;
-        let mut read = read.map_err(|e| corrupt(&format!("read error: {e}")))?;
-        let header = RecordHeader::decode(&read, address.pack, address.offset);
-        let header = header.ok_or_else(|| corrupt("the record's header is corrupt"))?;
-        if header.id != id || header.encoding != encoding {
-            return Err(corrupt("another record is at this offset"));
-        }
-        if read.len() != bytes {
-            return Err(corrupt("the pack ends within the record"));
-        }
-        Ok(read.split_off(layout::HEADER_BYTES as usize))
+        file: &dyn DiskFile,
+        header: &RecordHeader,
+        end: u64,
+        reads: &PlannedReads,
+    ) -> Result<Bytes, Corruption> {
+        let read = reads.read(file, header.offset, (end - header.offset) as usize);
+        (read.await).map_err(|e| self.corruption(header, format!("read error: {e}")))
+    }
+
+    /// Returns whether a record has its header, and the pack is long enough for its data.
+    pub async fn has_record(&self, header: &RecordHeader) -> bool {
+        let Ok(file) = self.file(header.pack).await else {
+            return false;
+        };
+        let is_complete = |len| header.data_range().end <= len;
+        file.len().await.is_ok_and(is_complete)
+            && self.header(header.address()).await == Ok(Some(*header))
     }
 
     /// Returns the header of the record at an address, or `None` if there is no valid one.

@@ -25,11 +25,11 @@ pub(crate) struct Op {
 pub(crate) struct Put {
     /// The data of the record, in slices. It may be compressed.
     pub data: Vec<Bytes>,
-    /// Empty unless the codec has one.
-    pub outboard: Bytes,
+    /// Empty unless the codec has an outboard.
+    pub hashes: Bytes,
     pub encoding: Encoding,
     /// Set for a compaction copy, which is appended only if the chunk is still at this address.
     pub moved_from: Option<RecordAddress>,
-    /// Memory budget, released once the bytes are on disk.
-    pub _permit: Option<OwnedSemaphorePermit>,
+    /// Memory budgets, released once the bytes are on disk.
+    pub _permits: [Option<OwnedSemaphorePermit>; 2],
 }

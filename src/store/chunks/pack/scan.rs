@@ -2,7 +2,7 @@
 //! searching for the next record that contains its own address and whose data matches its hash.
 //! Used by recovery and compaction.
 
-use crate::chunks::layout::{ALIGN, HEADER_BYTES, RecordHeader, record_data_offset};
+use crate::chunks::layout::{ALIGN, HEADER_BYTES, RecordHeader};
 use crate::chunks::pack::record;
 use crate::retry::read_with_retries;
 use bytes::Bytes;
@@ -155,16 +155,11 @@ impl Scan {
     }
 
     async fn has_intact_data(&mut self, header: &RecordHeader) -> io::Result<bool> {
-        let encoding = header.encoding;
-        let at = record_data_offset(header.offset, encoding);
-        let data = self.read(at, encoding.stored_len as usize).await?;
-        let decoded = record::decode(&self.env, data, encoding, header.id.chunk.hash).await;
-        let Some((_, outboard)) = decoded else {
-            return Ok(false);
-        };
+        let len = header.data_range().end - header.offset;
+        let bytes = self.read(header.offset, len as usize).await?;
+        let decoded = record::decode(&self.env, *header, bytes).await;
         // A torn write may have lost only the outboard.
-        let at = header.offset + HEADER_BYTES;
-        Ok(outboard.is_empty() || self.read(at, outboard.len()).await? == outboard)
+        Ok(decoded.is_ok_and(|record| !record.outboard_corrupt))
     }
 
     async fn read(&mut self, at: u64, len: usize) -> io::Result<Bytes> {

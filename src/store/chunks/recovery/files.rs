@@ -6,7 +6,6 @@ use crate::chunks::core::Core;
 use crate::chunks::corruption::open_error;
 use crate::chunks::hash::{FIRST_HASH, next_page};
 use crate::chunks::index::rows::Location;
-use crate::chunks::large::file::read_footer;
 use crate::chunks::layout::{Encoding, parse_file_name};
 use crate::chunks::recovery::findings::Recovered;
 use crate::chunks::recovery::index::{PAGE, flush_index_if_needed};
@@ -158,9 +157,9 @@ async fn index_file(core: &Core, id: FragmentId, out: &mut Recovered) -> Result<
         }
         Err(e) => return Err(Error::io("open chunk", &path, &e)),
     };
-    let footer = read_footer(file.as_ref()).await;
+    let footer = core.large.footer_of(id, file.as_ref()).await;
     let before = core.index.get(id).await?;
-    let encoding = match footer.filter(|footer| footer.id == id) {
+    let encoding = match footer {
         Some(footer) => footer.encoding,
         None if before.is_some() => {
             let path = path.display();

@@ -4,8 +4,8 @@
 use crate::chunks::core::Core;
 use crate::chunks::hash::{FIRST_HASH, next_page};
 use crate::chunks::index::batch::IndexBatch;
-use crate::chunks::index::rows::{Location, RecordAddress};
-use crate::chunks::layout::Encoding;
+use crate::chunks::index::rows::Location;
+use crate::chunks::layout::RecordHeader;
 use dfs_core::error::Result;
 
 /// Rows of the index read at once.
@@ -22,7 +22,7 @@ pub(super) async fn flush_index_if_needed(core: &Core) -> Result<()> {
 /// number.
 pub(super) async fn drop_from_index(
     core: &Core,
-    is_lost: impl Fn(RecordAddress, Encoding) -> bool,
+    is_lost: impl Fn(RecordHeader) -> bool,
 ) -> Result<u64> {
     let mut from = Some(FIRST_HASH);
     let mut chunks = 0;
@@ -32,7 +32,7 @@ pub(super) async fn drop_from_index(
         let mut index_batch = IndexBatch::new(&core.index);
         for (id, location) in page {
             if let Location::Pack { address, encoding } = location
-                && is_lost(address, encoding)
+                && is_lost(RecordHeader::at(address, id, encoding))
             {
                 index_batch.set_location(id, Some(location), None);
                 chunks += 1;

@@ -9,7 +9,7 @@ use crate::chunks::corruption::open_error;
 use crate::chunks::index::batch::IndexBatch;
 use crate::chunks::index::rows::{Location, PackRow, RecordAddress};
 use crate::chunks::layout::{
-    self, Encoding, HEADER_BYTES, PackHeader, RecordHeader, TOMBSTONE_BYTES, Tombstone,
+    self, HEADER_BYTES, PackHeader, RecordHeader, TOMBSTONE_BYTES, Tombstone,
 };
 use crate::chunks::pack::files::ActivePack;
 use crate::chunks::pack::scan::{Scan, Step};
@@ -66,7 +66,7 @@ pub(super) async fn recover_packs(core: &Core, out: &mut Recovered) -> Result<()
     let mut lost = core.index.rows();
     lost.retain(|pack, _| !opened.contains(pack));
     if !lost.is_empty() {
-        let chunks = drop_from_index(core, |address, _| lost.contains_key(&address.pack)).await?;
+        let chunks = drop_from_index(core, |header| lost.contains_key(&header.pack)).await?;
         if chunks > 0 {
             let names: Vec<String> = lost.keys().map(u64::to_string).collect();
             let dir = core.packs.dir().display();
@@ -326,7 +326,7 @@ async fn index_records(
     let mut index_batch = IndexBatch::new(&core.index);
     for header in headers {
         let address = header.address();
-        index_batch.add_record(address, header.encoding);
+        index_batch.add_record(&header);
         let before = locations.get(&header.id).copied().flatten();
         let newer = match before {
             // The file may have been removed since. If not, its recovery indexes it again.
@@ -334,7 +334,7 @@ async fn index_records(
             Some(Location::Pack { address: older, .. }) => older <= address,
         };
         if !newer {
-            index_batch.mark_dead(address, header.encoding);
+            index_batch.mark_dead(&header);
             continue;
         }
         let mut after = Some(header.location());
@@ -381,10 +381,7 @@ async fn recover_truncated_pack(
 ) -> Result<()> {
     let pack = recovery.pack;
     let end = recovery.file_len;
-    let past_end = |address: RecordAddress, encoding: Encoding| {
-        let data = layout::record_data_offset(address.offset, encoding);
-        address.pack == pack && data + u64::from(encoding.stored_len) > end
-    };
+    let past_end = |header: RecordHeader| header.pack == pack && header.data_range().end > end;
     let chunks = drop_from_index(core, past_end).await?;
     out.report_corruption(format!(
         "{} at byte {end}: the pack was {} bytes long; {chunks} chunks are lost",

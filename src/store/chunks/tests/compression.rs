@@ -2,6 +2,7 @@
 
 use crate::chunks::compression::{compress, looks_random};
 use crate::chunks::large::frames::{FrameEncoder, FrameTable};
+use crate::chunks::layout::align;
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::tests::samples::{SampleFragment, text};
 use crate::chunks::tests::{Fixture, INDEX, sample, small_options};
@@ -64,24 +65,27 @@ fn random_slices_bypass_the_compressor() {
 
 #[tokio::test(start_paused = true)]
 async fn a_range_read_touches_only_the_frame_of_its_group() {
-    let fixture = full_size_fixture().await;
-    let store = &fixture.store;
-    let chunk = SampleFragment::replica(&text(1, MIB));
-    chunk.put(store, Zstd).await.unwrap();
-    let stored = store.totals().1;
-    let path = store.core.large.path(chunk.id);
-    // Only the ninth of 16 frames stays readable.
-    fixture
-        .handles
-        .disk
-        .add_bad_range(&path, 0..stored * 15 / 32);
-    fixture
-        .handles
-        .disk
-        .add_bad_range(&path, stored * 19 / 32..stored);
-    let read = store.read(chunk.id, 530_000, 4_096).await.unwrap();
-    assert_eq!(read, chunk.bytes.slice(530_000..534_096));
-    assert!(store.read(chunk.id, 500_000, 1).await.is_err());
+    for is_packed in [true, false] {
+        let fixture = full_size_fixture().await;
+        let store = &fixture.store;
+        let chunk = SampleFragment::replica(&text(1, 2 * MIB));
+        if is_packed {
+            chunk.put(store, Zstd).await.unwrap();
+        } else {
+            chunk.put_as_file(store, Zstd).await.unwrap();
+        }
+        let stored = store.totals().1;
+        let disk = &fixture.handles.disk;
+        let (path, len) = disk.files().remove(0);
+        assert_eq!(path.starts_with("/node/packs"), is_packed);
+        let start = if is_packed { len - align(stored) } else { 0 };
+        // Only the ninth of 32 frames stays readable.
+        disk.add_bad_range(&path, start..start + stored * 15 / 64);
+        disk.add_bad_range(&path, start + stored * 19 / 64..start + stored);
+        let read = store.read(chunk.id, 530_000, 4_096).await.unwrap();
+        assert_eq!(read, chunk.bytes.slice(530_000..534_096));
+        assert!(store.read(chunk.id, 500_000, 1).await.is_err());
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 //! data.
 
 use crate::chunks::tests::samples::{CODE, CODED_BYTES, SampleFragment, TWO_REPLICAS, text};
-use crate::chunks::tests::{Fixture, INDEX, outboard_options, sample};
+use crate::chunks::tests::{Fixture, INDEX, fragment_options, outboard_options, sample};
 use crate::record;
 use crate::replace::replace;
 use dfs_core::types::ChunkHash;
@@ -79,6 +79,19 @@ async fn record_with_an_outboard_matches_golden_bytes() {
     let path = Path::new("/node/packs/0000000001.pack");
     let bytes = fixture.handles.disk.contents(path).unwrap();
     assert_eq!(hex(&bytes), hex(&golden("pack-outboard", &bytes)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_of_a_packed_fragment_matches_golden_bytes() {
+    let fixture = Fixture::open(SimDisk::new(1), INDEX, fragment_options())
+        .await
+        .unwrap();
+    let fragment = SampleFragment::new(&sample(1, CODED_BYTES), CODE, 3);
+    fragment.put(&fixture.store, Zstd).await.unwrap();
+    let path = Path::new("/node/packs/0000000001.pack");
+    let bytes = fixture.handles.disk.contents(path).unwrap();
+    let start = bytes.strip_suffix(&fragment.bytes[..]).unwrap();
+    assert_eq!(hex(start), hex(&golden("pack-parity-start", start)));
 }
 
 /// zstd's output varies by version, so these files are read instead of compared.

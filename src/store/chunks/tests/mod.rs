@@ -9,6 +9,8 @@ mod fragments;
 mod golden;
 mod model;
 mod outboards;
+mod packed_fragments;
+mod reads;
 mod real;
 mod samples;
 
@@ -50,6 +52,22 @@ pub(super) fn small_options() -> ChunkOptions {
 fn outboard_options() -> ChunkOptions {
     ChunkOptions {
         pack_outboard_above_bytes: 1_024,
+        slice_bytes: 1_024,
+        ..small_options()
+    }
+}
+
+/// Returns limits at which a pack takes three fragments of `CODED_BYTES`, and memory two. The disk
+/// seeks.
+fn fragment_options() -> ChunkOptions {
+    ChunkOptions {
+        pack_chunk_bytes_max: 1 << 20,
+        pack_bytes_max: 2 << 20,
+        queued_bytes_max: 1 << 20,
+        buffer_bytes_max: 5 << 18,
+        slice_bytes: 64 << 10,
+        run_bytes: 256 << 10,
+        disk_seeks: Some(true),
         ..small_options()
     }
 }
@@ -103,9 +121,13 @@ impl Fixture {
     pub async fn restart(self, index: &str) -> Fixture {
         self.handles.spawn.stop();
         self.assert_healthy();
-        Self::open(self.handles.disk.kill(), index, small_options())
-            .await
-            .unwrap()
+        Self::open(
+            self.handles.disk.kill(),
+            index,
+            self.store.core.options.clone(),
+        )
+        .await
+        .unwrap()
     }
 
     /// Asserts that no task panicked and no fatal error occurred.

@@ -1,10 +1,15 @@
 //! Model-based test: runs random operation sequences against the store and a map.
 
 use crate::chunks::hash::{FIRST_HASH, next_page};
+use crate::chunks::options::ChunkOptions;
 use crate::chunks::tests::samples::{CODE, CODED_BYTES, SampleFragment, TWO_REPLICAS, text};
-use crate::chunks::tests::{Fixture, INDEX, dump, sample};
+use crate::chunks::tests::{
+    Fixture, INDEX, dump, fragment_options, outboard_options, sample, small_options,
+};
+use bytes::Bytes;
 use dfs_core::error::Code;
 use dfs_core::types::{Compression, FragmentId, Redundancy};
+use dfs_env::sim::SimDisk;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -49,7 +54,7 @@ fn step() -> impl Strategy<Value = Step> {
 /// two ids.
 static FRAGMENTS: LazyLock<Vec<SampleFragment>> = LazyLock::new(|| {
     let random = [0, 1, 63, 64, 1_024, 2_047, 2_048, 4_097].map(|len| sample(1, len));
-    let compressible = [900, 2_047, 2_049, 4_096, 9_500].map(|len| text(2, len));
+    let compressible = [900, 2_047, 2_049, 4_096, 9_500, 2_048].map(|len| text(2, len));
     let mut all = Vec::new();
     for chunk in random.iter().chain(&compressible) {
         all.push(SampleFragment::replica(chunk));
@@ -57,11 +62,14 @@ static FRAGMENTS: LazyLock<Vec<SampleFragment>> = LazyLock::new(|| {
     }
     let chunk = sample(3, CODED_BYTES);
     all.extend([1, 2].map(|index| SampleFragment::new(&chunk, CODE, index)));
+    let chunk = Bytes::from(text(4, 1_000).repeat(1_050));
+    all.extend([0, 3].map(|index| SampleFragment::new(&chunk, CODE, index)));
     all
 });
 
-async fn run(steps: Vec<Step>) {
-    let mut fixture = Fixture::new(1).await;
+async fn run(options: ChunkOptions, steps: Vec<Step>) {
+    let opened = Fixture::open(SimDisk::new(1), INDEX, options).await;
+    let mut fixture = opened.unwrap();
     let mut model = Model::new();
     let mut indexes = 0;
     let mut index = INDEX.to_string();
@@ -165,20 +173,22 @@ async fn a_file_that_returns_compressed_after_its_removal_is_indexed_as_such() {
         Step::Put(vec![(large_text, Compression::Zstd)]),
         Step::Restart,
     ];
-    run(steps).await;
+    run(small_options(), steps).await;
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
     fn any_sequence_of_operations_behaves_as_a_map(
-        steps in prop::collection::vec(step(), 1..60)
+        steps in prop::collection::vec(step(), 1..60),
+        options in 0..3usize,
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
             .build()
             .unwrap();
-        runtime.block_on(run(steps));
+        let options = [small_options, outboard_options, fragment_options][options];
+        runtime.block_on(run(options(), steps));
     }
 }

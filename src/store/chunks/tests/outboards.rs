@@ -37,7 +37,7 @@ async fn locate(store: &ChunkStore, id: FragmentId) -> (PathBuf, u64, u64) {
         panic!("{id} is not packed");
     };
     let path = store.core.packs.path(address.pack);
-    let data = record_data_offset(address.offset, encoding);
+    let data = record_data_offset(address.offset, id, encoding);
     (path, address.offset + HEADER_BYTES, data)
 }
 
@@ -48,10 +48,10 @@ async fn an_outboard_is_written_only_if_useful() {
     let cases = [
         (MIB / 4, Off, Some(Codec::Off)),
         (MIB / 4 + 1, Off, Some(Codec::Outboard)),
-        (MIB, Off, Some(Codec::Outboard)),
-        (MIB + 1, Off, None),
-        (MIB / 2, Zstd, Some(Codec::Zstd)),
-        (MIB, Zstd, None),
+        (4 * MIB, Off, Some(Codec::Outboard)),
+        (4 * MIB + 1, Off, None),
+        (MIB - 1, Zstd, Some(Codec::Zstd)),
+        (MIB, Zstd, Some(Codec::OutboardZstd)),
     ];
     for (len, compression, expected) in cases {
         let chunk = SampleFragment::replica(&text(1, len));
@@ -161,7 +161,7 @@ async fn a_record_survives_the_stale_row_of_a_removed_file() {
     let bytes = sample(1, LIMIT);
     let id = id_of(&bytes);
     let file = SampleFragment::replica(&bytes);
-    file.put(&fixture.store, Zstd).await.unwrap();
+    file.put_as_file(&fixture.store, Zstd).await.unwrap();
     assert_eq!(packed_as(&fixture.store, id).await, None);
     fixture.store.flush_index().await.unwrap();
     fixture.store.remove(id).await.unwrap();
@@ -171,20 +171,28 @@ async fn a_record_survives_the_stale_row_of_a_removed_file() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_writes_of_a_record_and_a_file_leave_the_file() {
-    for (record_ms, file_ms) in (0..12).flat_map(|ms| [(ms, 0), (0, ms)]) {
+async fn concurrent_writes_of_a_record_and_a_file_leave_one_compressed_copy() {
+    let delays = (0..12).flat_map(|ms| [(ms, 0), (0, ms)]);
+    let cases = delays.flat_map(|delays| [(delays, Off, Zstd), (delays, Zstd, Off)]);
+    for ((record_ms, file_ms), record_compression, file_compression) in cases {
         let fixture = open(SimDisk::new(1), outboard_options()).await;
         let store = &fixture.store;
         let ms = std::time::Duration::from_millis;
         fixture.handles.disk.set_sync_latency(ms(3));
         let chunk = &SampleFragment::replica(&text(1, LIMIT));
-        let put = |delay, compression| async move {
-            tokio::time::sleep(ms(delay)).await;
-            chunk.put(store, compression).await.unwrap();
+        let record = async {
+            tokio::time::sleep(ms(record_ms)).await;
+            chunk.put(store, record_compression).await.unwrap();
         };
-        tokio::join!(put(record_ms, Off), put(file_ms, Zstd));
-        assert_eq!(packed_as(store, chunk.id).await, None);
+        let file = async {
+            tokio::time::sleep(ms(file_ms)).await;
+            chunk.put_as_file(store, file_compression).await.unwrap();
+        };
+        tokio::join!(record, file);
         let id = chunk.id;
+        assert!(file_compression == Off || packed_as(store, id).await.is_none());
+        assert_eq!(store.compression(id).await.unwrap(), Some(Zstd));
+        chunk.read_back(store).await.unwrap();
         store.remove(id).await.unwrap();
         assert_eq!(store.totals(), (0, 0));
         let fixture = fixture.restart("/node/empty").await;
@@ -202,7 +210,7 @@ async fn a_record_survives_a_power_cut_at_any_point_of_its_compression() {
         let disk = &fixture.handles.disk;
         disk.crash_at(disk.mutations() + point);
         let put = SampleFragment::replica(&bytes)
-            .put(&fixture.store, Zstd)
+            .put_as_file(&fixture.store, Zstd)
             .await;
         let has_crashed = disk.is_crashed();
         fixture.handles.spawn.stop();

@@ -16,7 +16,7 @@ use std::sync::Arc;
 async fn stores_reads_removes_and_reopens_on_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let env = real::env(tokio::runtime::Handle::current());
-    let sizes = [0, 100, 70_000, 1 << 20, (3 << 20) + 5];
+    let sizes = [0, 100, 70_000, (3 << 20) + 5, (5 << 20) + 5];
     let chunks: Vec<Bytes> = sizes
         .iter()
         .zip(0..)
@@ -26,7 +26,10 @@ async fn stores_reads_removes_and_reopens_on_a_real_disk() {
         let index = dir.path().join(format!("index{round}"));
         std::fs::create_dir_all(&index).unwrap();
         let engine = Arc::new(LmdbEngine::open(&index, 64 << 20).unwrap());
-        let options = ChunkOptions::default();
+        let options = ChunkOptions {
+            disk_seeks: Some(round == 1),
+            ..ChunkOptions::default()
+        };
         let store = ChunkStore::open_with(env.clone(), dir.path(), engine, options)
             .await
             .unwrap();
@@ -56,7 +59,7 @@ async fn packed_and_large_chunks_have_the_outboard_that_readers_expect() {
     let engine = Arc::new(LmdbEngine::open(&index, 64 << 20).unwrap());
     let store = ChunkStore::open(env, dir.path(), engine).await.unwrap();
     let group = GROUP_BYTES as u32;
-    for chunk_len in [3 * group + 5, 5 * group + 5, 15 * group + 5, 21 * group + 5] {
+    for chunk_len in [3 * group + 5, 5 * group + 5, 21 * group + 5, 65 * group + 5] {
         let bytes = sample(1, chunk_len as usize);
         let entire = ChunkRange::entire(put(&store, &bytes).await.unwrap().chunk.hash, chunk_len);
         let part = |offset, len| ChunkRange {
@@ -68,10 +71,11 @@ async fn packed_and_large_chunks_have_the_outboard_that_readers_expect() {
         let cut = [(1, 1), (0, 3), (15, 2), (17, 15), (5, 40), (47, 1)];
         let cut = cut.map(|(first, count)| part(first * 4_096, count * 4_096));
         let ranges = [&cut[..], &aligned].concat();
+        let reader = store.open_read(entire.chunk.into()).await.unwrap();
         let mut results = Vec::new();
         for range in ranges.iter().copied() {
             let expected = outboard::from_chunk(&range, &bytes);
-            assert_eq!(store.outboard(range).await.unwrap(), expected);
+            assert_eq!(reader.outboard(range).await.unwrap(), expected);
             let wanted = store.read(range.chunk.into(), range.offset.into(), range.len.into());
             let both = (expected, wanted.await.unwrap());
             results.push(both);
@@ -87,7 +91,7 @@ async fn packed_and_large_chunks_have_the_outboard_that_readers_expect() {
             let mixed = store.read_with_outboards(&[entire, second]).await;
             assert_eq!(mixed.unwrap_err().code, Code::Usage);
         }
-        let unaligned = store.outboard(part(1, group)).await;
+        let unaligned = reader.outboard(part(1, group)).await;
         assert_eq!(unaligned.unwrap_err().code, Code::Usage);
     }
 }

@@ -4,6 +4,7 @@ use crate::chunks::large::outboard::OutboardBuilder;
 use crate::chunks::large::trailer::FragmentTrailer;
 use crate::chunks::store::ChunkStore;
 use crate::chunks::tests::sample;
+use crate::chunks::writer::ChunkWriter;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::GROUP_BYTES;
@@ -63,7 +64,24 @@ impl SampleFragment {
     }
 
     pub async fn put(&self, store: &Arc<ChunkStore>, compression: Compression) -> Result<()> {
-        let mut writer = store.begin(self.id, self.chunk_len, compression).await?;
+        self.write(store.begin(self.id, self.chunk_len, compression).await?)
+            .await
+    }
+
+    /// Stores the fragment without memory for a record.
+    pub async fn put_as_file(
+        &self,
+        store: &Arc<ChunkStore>,
+        compression: Compression,
+    ) -> Result<()> {
+        let budget = &store.core.buffer_bytes;
+        let all = budget.try_acquire_many(budget.available_permits() as u32);
+        let writer = store.begin(self.id, self.chunk_len, compression).await?;
+        drop(all);
+        self.write(writer).await
+    }
+
+    async fn write(&self, mut writer: ChunkWriter) -> Result<()> {
         for part in self.bytes.chunks(1_500) {
             writer.write(self.bytes.slice_ref(part)).await?;
         }
