@@ -242,6 +242,12 @@ fn content_requests() -> Vec<ClientRequest> {
     let range = chunk(1);
     let proof = signed(chunk(1));
     let ticket = read_ticket();
+    let get_chunk = |verify, span| ClientRequest::GetChunk {
+        proof,
+        range,
+        verify,
+        span,
+    };
     vec![
         ClientRequest::Resolve {
             files: vec![(path("/f"), Some(FileVersion(2))), (path("/c"), None)],
@@ -281,16 +287,8 @@ fn content_requests() -> Vec<ClientRequest> {
             ack: Ack::One,
             compression: Compression::Off,
         },
-        ClientRequest::GetChunk {
-            proof,
-            range,
-            verify: true,
-        },
-        ClientRequest::GetChunk {
-            proof,
-            range,
-            verify: false,
-        },
+        get_chunk(true, 0..0),
+        get_chunk(false, 0..u32::MAX),
         ClientRequest::GetRanges(vec![(proof, range); 2]),
         ClientRequest::LocateChunks {
             chunks: vec![range.chunk],

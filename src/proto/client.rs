@@ -164,6 +164,9 @@ pub enum ClientRequest {
         /// The node must verify the bytes too, and repairs a corrupt copy. A client asks for that
         /// after a mismatch.
         verify: bool,
+        /// The bytes of the chunk that the client reads in order, with this request and others. The
+        /// node may read ahead within them. Any value is valid.
+        span: std::ops::Range<u32>,
     },
     /// Purges deleted data. With `now`, does not wait for the grace period.
     Gc {

@@ -267,6 +267,8 @@ pub enum PeerRequest {
         fragment: FragmentId,
         offset: u32,
         len: u32,
+        /// A repair needs the bytes, so the receiver does not cache them.
+        is_repair: bool,
     },
     /// Reports that the receiver's parity does not match its chunk of this length.
     WrongParity(FragmentId, u32),

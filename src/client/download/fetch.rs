@@ -448,7 +448,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
         let by = self.verified_by;
         let mut response = match early {
             Some(response) => response,
-            None => request_range(self.client, conn, proof, part, by, stall_timeout).await?,
+            None => request_range(self.client, conn, &self.source, part, by, stall_timeout).await?,
         };
         let wanted = u64::from(part.len);
         let mut got = 0;

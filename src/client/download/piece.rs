@@ -36,11 +36,23 @@ pub(crate) struct ChunkSource {
     pub(crate) proof: Proof,
     /// Each can serve any range. With an erasure code, position i is best for data fragment i.
     pub(crate) owners: Vec<NodeId>,
+    /// The bytes of the chunk that the reader wants in order, in this piece and its neighbours. Nodes
+    /// read ahead within them.
+    pub(crate) span: Range<u32>,
 }
 
 impl Piece {
     /// Returns the part of `extent` that is in `wanted`. The two must overlap.
     pub(crate) fn new(extent: PlacedExtent, wanted: &Range<u64>) -> Piece {
+        Piece::of_stream(extent, wanted, wanted)
+    }
+
+    /// Like [`Piece::new`], for a reader that wants all of `stream`, which contains `wanted`.
+    pub(super) fn of_stream(
+        extent: PlacedExtent,
+        wanted: &Range<u64>,
+        stream: &Range<u64>,
+    ) -> Piece {
         let start = extent.bytes.start;
         let bytes = wanted.start.max(start)..wanted.end.min(extent.bytes.end);
         let from = bytes.start - start;
@@ -56,8 +68,11 @@ impl Piece {
                     file_offset: start,
                     proof,
                     owners,
+                    span: 0..0,
                 };
-                PieceSource::Chunk(entire.groups_of(&bytes))
+                let span =
+                    entire.in_chunk(stream.start.max(start)..stream.end.min(extent.bytes.end));
+                PieceSource::Chunk(ChunkSource { span, ..entire }.groups_of(&bytes))
             }
         };
         Piece { bytes, source }
@@ -97,10 +112,15 @@ impl Piece {
 impl ChunkSource {
     /// Narrows the range to the groups that contain these bytes of the file.
     pub(crate) fn groups_of(self, bytes: &Range<u64>) -> ChunkSource {
-        let in_chunk = |at: u64| at - self.file_offset + u64::from(self.range.offset);
-        let bytes = in_chunk(bytes.start)..in_chunk(bytes.end);
-        let groups = self.range.around(bytes, GROUP_BYTES);
+        let Range { start, end } = self.in_chunk(bytes.clone());
+        let groups = self.range.around(start.into()..end.into(), GROUP_BYTES);
         self.narrowed_to(groups)
+    }
+
+    /// Returns where these bytes of the file are in the chunk. They must be within the range.
+    fn in_chunk(&self, bytes: Range<u64>) -> Range<u32> {
+        let in_chunk = |at: u64| (at - self.file_offset) as u32 + self.range.offset;
+        in_chunk(bytes.start)..in_chunk(bytes.end)
     }
 
     /// Narrows the range to a part of it.

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkId, ChunkRange, NodeId};
+use dfs_proto::ClientRequest;
 use dfs_proto::call::{ClientCall, client as call};
-use dfs_proto::{ClientRequest, Proof};
 use futures::future::join_all;
 use std::time::Duration;
 
@@ -46,19 +46,20 @@ pub(super) enum VerifiedBy {
     Both,
 }
 
-/// Requests a range, and waits for the start of the response.
+/// Requests a part of a source's range, and waits for the start of the response.
 pub(super) async fn request_range(
     client: &Client,
     conn: &NodeConnection,
-    proof: Proof,
+    source: &ChunkSource,
     range: ChunkRange,
     verified_by: VerifiedBy,
     stall_timeout: Duration,
 ) -> Result<RangeResponse> {
     let request = ClientRequest::GetChunk {
-        proof,
+        proof: source.proof,
         range,
         verify: verified_by == VerifiedBy::Both,
+        span: source.span.clone(),
     };
     let frame = client.rpc.encode_request(&request);
     let transfer = conn.track_transfer(range.len.into());
@@ -99,9 +100,9 @@ pub(super) async fn request_ahead(
             if !is_first && in_flight > bytes_max {
                 return None;
             }
-            let ChunkSource { proof, range, .. } = *source;
+            let range = source.range;
             let verified_by = VerifiedBy::Client;
-            let response = request_range(client, &conn, proof, range, verified_by, STALL_TIMEOUT);
+            let response = request_range(client, &conn, source, range, verified_by, STALL_TIMEOUT);
             response.await.ok()
         });
     }
@@ -131,10 +132,16 @@ pub(super) async fn have_owners_verify(client: &Client, pacer: &Pacer, source: &
         let source = &source;
         let verify = |node| async move {
             let conn = client.rpc.pool().connect_unless_suspect(node).await?;
-            let ChunkSource { proof, range, .. } = *source;
+            let range = source.range;
             pacer.throttle(range.len.into()).await;
-            let response =
-                request_range(client, &conn, proof, range, VerifiedBy::Both, STALL_TIMEOUT);
+            let response = request_range(
+                client,
+                &conn,
+                source,
+                range,
+                VerifiedBy::Both,
+                STALL_TIMEOUT,
+            );
             let mut stream = response.await.ok()?.stream;
             // A node verifies only as far as it sends.
             let mut missing = range.len as usize;
@@ -172,6 +179,7 @@ mod tests {
             file_offset: 0,
             proof: cluster.state().sign(range),
             owners: [5, 4, 3, 2, 1].map(NodeId).to_vec(),
+            span: 0..0,
         };
         let source = source.groups_of(&wanted);
         let pacer = Pacer::new(64 * MIB, None);

@@ -36,6 +36,8 @@ struct OrderedRead {
     reader: Arc<Reader>,
     purpose: Purpose,
     window: ReadAhead,
+    /// All bytes of the stream.
+    bytes: Range<u64>,
     /// The bytes that are in no piece yet.
     rest: Range<u64>,
     pending: VecDeque<PendingPiece>,
@@ -153,7 +155,8 @@ impl OrderedRead {
             reader,
             purpose,
             window: window.limited_to(share_bytes),
-            rest: bytes,
+            rest: bytes.clone(),
+            bytes,
             pending: VecDeque::new(),
             _consumed: None,
             file_check,
@@ -193,14 +196,14 @@ impl OrderedRead {
     /// Starts to read the next piece, which is in `extent`. `None`: the window or the share is full.
     fn start_piece(&mut self, extent: &PlacedExtent) -> Option<PendingPiece> {
         let version = &self.reader.version;
-        let mut piece = Piece::new(extent.clone(), &self.rest);
+        let mut piece = Piece::of_stream(extent.clone(), &self.rest, &self.bytes);
         // The chunk's hash verifies a file that consists of one chunk.
         self.file_check
             .take_if(|check| piece.is_file(version.file.size, check.expected));
         if matches!(piece.source, PieceSource::Hole) {
             piece = self.cut(extent, HOLE_BYTES_MAX);
         } else if piece.len() > SMALL_CHUNK_BYTES_MAX {
-            // Smaller ones are not cut, because a node may read a packed chunk as a whole.
+            // Smaller ones are not cut, because a node may read a small chunk as a whole.
             piece = self.cut(extent, self.window.piece_bytes());
         }
         let is_first = self.pending.is_empty();
@@ -242,7 +245,11 @@ impl OrderedRead {
         let start = self.rest.start;
         let skipped = extent.stored().chunk().map_or(0, |it| it.offset.into());
         let end = start.saturating_add(bytes - (start - extent.bytes.start + skipped) % bytes);
-        Piece::new(extent.clone(), &(start..end.min(self.rest.end)))
+        Piece::of_stream(
+            extent.clone(),
+            &(start..end.min(self.rest.end)),
+            &self.bytes,
+        )
     }
 
     /// Returns the memory for a piece, if it is free now. Each piece counts as at least one group,

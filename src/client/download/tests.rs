@@ -3,6 +3,8 @@
 use crate::api::options::OpIds;
 use crate::client::Client;
 use crate::download::options::GetOptions;
+use crate::download::read_ahead::ReadAhead;
+use crate::download::reader::Reader;
 use crate::handle::HandleOptions;
 use crate::testing::{CHUNK, TestCluster};
 use crate::tests::{bytes, cat, path, put};
@@ -21,6 +23,7 @@ use dfs_shard::schema::keys;
 use futures::StreamExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout};
@@ -67,6 +70,22 @@ async fn part_of_a_chunk_is_verified() {
     assert_eq!(get().await.unwrap_err().code, Code::Corrupt);
     let read = cat(&client, "/d/f", &options).await;
     assert_eq!(read.unwrap_err().code, Code::Corrupt);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_request_says_what_its_stream_wants_of_the_chunk() {
+    let data = bytes(4 << 20, 1);
+    let (cluster, client) = cluster_with(2 << 20, &data).await;
+    let options = GetOptions::default();
+    let version = client.fs().open_source(path("/d/f"), &options).await;
+    let reader = Arc::new(Reader::open(Arc::new(version.unwrap())).unwrap());
+    let pieces = reader.stream(100..3 << 20, ReadAhead::fixed(1 << 20));
+    assert!(pieces.all(|piece| async move { piece.is_ok() }).await);
+    let mut spans = cluster.counts().spans;
+    assert!(spans.len() > 2, "{spans:?}");
+    spans.sort_by_key(|span| span.end);
+    spans.dedup();
+    assert_eq!(spans, [0..1 << 20, 100..2 << 20]);
 }
 
 #[tokio::test(start_paused = true)]

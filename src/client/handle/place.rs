@@ -158,6 +158,7 @@ impl Place {
             file_offset: 0,
             proof,
             owners: owners.to_vec(),
+            span: 0..0,
         };
         let fetcher = Fetcher {
             client: &self.client,

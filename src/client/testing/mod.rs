@@ -90,6 +90,8 @@ pub(crate) struct Counts {
     pub(crate) shared_gets: u32,
     /// Chunk reads that the node verified.
     pub(crate) verified_gets: u32,
+    /// The span of each request for a range.
+    pub(crate) spans: Vec<std::ops::Range<u32>>,
     /// The corrupt copies that were read, and whether their node verified the last read.
     pub(crate) corrupt_gets: BTreeMap<(NodeId, ChunkHash), bool>,
     /// Chunk reads per node.

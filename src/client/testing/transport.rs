@@ -242,6 +242,7 @@ impl TestStream {
                 proof,
                 range,
                 verify: false,
+                span: 0..0,
             };
             if let ClientResponse::Chunk { outboard, .. } = self.reply_to(Some(one))? {
                 outboards.push(outboard);
@@ -283,7 +284,9 @@ impl TestStream {
                 proof,
                 range,
                 verify,
+                span,
             }) => {
+                state.counts.spans.push(span);
                 let hash = range.chunk.hash;
                 let offset = range.offset;
                 let len = range.len;

@@ -11,7 +11,7 @@ use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{ChunkRange, FragmentId, FragmentLayout};
 use dfs_net::Stream;
 use dfs_proto::ClientResponse;
-use dfs_store::chunks::{ChunkReader, Verification};
+use dfs_store::chunks::{ChunkReader, ReadPlan, Verification};
 use futures::future::{BoxFuture, Either, select};
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,6 +36,8 @@ pub(crate) struct CodedRangeReader {
     search: Option<FragmentSearch>,
     /// Applies to local fragments. Bytes from other nodes are always verified.
     verification: Verification,
+    /// The bytes of the chunk that the client reads in order.
+    span: Range<u64>,
 }
 
 impl CodedRangeReader {
@@ -48,11 +50,17 @@ impl CodedRangeReader {
             local: None,
             search: None,
             verification: Verification::Store,
+            span: range.widened_to_groups().bytes(),
         }
     }
 
     pub(super) fn verified_by(mut self, verification: Verification) -> CodedRangeReader {
         self.verification = verification;
+        self
+    }
+
+    pub(super) fn within(mut self, span: Range<u64>) -> CodedRangeReader {
+        self.span = span;
         self
     }
 
@@ -132,12 +140,10 @@ impl CodedRangeReader {
         let (fragment, range) = self.next_piece(bytes_max);
         let report = |error: &Error| self.chunks.queue_unreadable(fragment, error);
         if self.opened.replace(fragment) != Some(fragment) {
-            self.local = self
-                .chunks
-                .open_local(fragment)
-                .await
-                .inspect_err(report)
-                .ok();
+            let start = u64::from(self.rest.offset - range.start);
+            let span = self.span.start.saturating_sub(start)..self.span.end.saturating_sub(start);
+            let opening = self.chunks.open_local(fragment, ReadPlan::for_client(span));
+            self.local = opening.await.inspect_err(report).ok();
         }
         let reader = self.local.take()?.verified_by(self.verification);
         let bytes = reader.read(range.start.into()..range.end.into()).await;

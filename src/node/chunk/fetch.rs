@@ -129,6 +129,7 @@ impl Chunks {
             fragment,
             offset: 0,
             len,
+            is_repair: true,
         };
         let peers = self.cluster.peers();
         let opened = with_timeout(peers.with_round_trips(STALL_TIMEOUT), peers.open(node)).await;
@@ -227,7 +228,7 @@ impl Chunks {
         self.env.spawn.spawn("replace parity", Box::pin(task));
     }
 
-    /// Rebuilds a local parity fragment. Its file is replaced only once the new one is durable.
+    /// Rebuilds a local parity fragment. It is replaced only once the new one is durable.
     async fn replace_wrong_parity(
         self: &Arc<Self>,
         fragment: FragmentId,

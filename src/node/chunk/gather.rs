@@ -14,7 +14,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{Compression, FragmentId};
 use dfs_proto::call::{self, PeerCall};
-use dfs_store::chunks::{FragmentTrailer, Outboard, aligned_buffer};
+use dfs_store::chunks::{FragmentTrailer, Outboard, ReadPlan, aligned_buffer};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -152,7 +152,7 @@ impl FragmentSearch {
             } else {
                 FIRST_TRY_TIMEOUT
             };
-            reads.push(chunks.read_block(*holder, stripe, timeout));
+            reads.push(chunks.read_block(*holder, stripe, timeout, self.is_repair));
         }
         let results = join_all(reads).await;
         let mut blocks = Vec::new();
@@ -177,10 +177,12 @@ impl Chunks {
         holder: Holder,
         stripe: Stripe,
         timeout: Duration,
+        is_repair: bool,
     ) -> Result<FragmentBlock> {
         let (node, fragment) = holder;
         if node == self.local.id {
-            let read = with_timeout(timeout, self.read_local_block(fragment, stripe)).await;
+            let read = self.read_local_block(fragment, stripe, is_repair);
+            let read = with_timeout(timeout, read).await;
             return read.inspect_err(|error| self.queue_unreadable(fragment, error));
         }
         let range = stripe.range_in(fragment.index);
@@ -188,6 +190,7 @@ impl Chunks {
             fragment,
             offset: range.start,
             len: range.end - range.start,
+            is_repair,
         };
         let peers = self.cluster.peers();
         let timeout = peers.with_round_trips(timeout);
@@ -216,10 +219,16 @@ impl Chunks {
         &self,
         fragment: FragmentId,
         stripe: Stripe,
+        is_repair: bool,
     ) -> Result<FragmentBlock> {
-        let reader = self.open_local(fragment).await?;
         let range = stripe.range_in(fragment.index);
-        let bytes = reader.read(range.start.into()..range.end.into()).await?;
+        let range = u64::from(range.start)..u64::from(range.end);
+        let plan = ReadPlan {
+            span: range.clone(),
+            is_background: is_repair,
+        };
+        let reader = self.open_local(fragment, plan).await?;
+        let bytes = reader.read(range).await?;
         Ok(FragmentBlock {
             bytes,
             outboard: outboard_of(reader.trailer())?,

@@ -27,7 +27,7 @@ mod gather;
 mod handoff;
 pub(crate) mod pins;
 mod quorum;
-mod read;
+pub(crate) mod read;
 pub(crate) mod repair_queue;
 mod search;
 mod slices;

@@ -10,9 +10,9 @@ use dfs_core::error::{Code, Error, Invalid, Reason, Result};
 use dfs_core::limits::{GROUP_BYTES, RANGES_BYTES_MAX, SMALL_CHUNK_BYTES_MAX};
 use dfs_core::types::{ChunkRange, FragmentId};
 use dfs_net::Stream;
-use dfs_proto::call::FragmentHead;
+use dfs_proto::call::{self, FragmentHead};
 use dfs_proto::{ClientResponse, PeerResponse, Proof};
-use dfs_store::chunks::{ChunkDisks, ChunkReader, Verification};
+use dfs_store::chunks::{ChunkDisks, ChunkReader, ReadPlan, Verification};
 use futures::{StreamExt, TryStreamExt};
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,8 +32,32 @@ const RESERVED_EIGHTHS_SMALL: usize = 1;
 const BUDGET_WAIT: Duration = Duration::from_millis(500);
 /// Disk reads of one request that run at once. Each may load all of a packed chunk.
 const CONCURRENT_READS_MAX: usize = 8;
-/// Neighbouring ranges share a disk read of up to this size, the most that bypasses the page cache.
+/// Neighbouring ranges share a disk read of up to this size, which bounds their memory.
 const SHARED_READ_BYTES_MAX: u64 = 1 << 20;
+
+/// A range of a chunk that a client has requested.
+pub(crate) struct ClientRead {
+    pub range: ChunkRange,
+    verification: Verification,
+    /// The bytes of the chunk that the client reads in order, including the groups of the range.
+    span: Range<u64>,
+}
+
+impl ClientRead {
+    /// Takes the fields of a request, which need not be valid.
+    pub(crate) fn new(range: ChunkRange, verify: bool, span: &Range<u32>) -> ClientRead {
+        let start = u64::from(span.start.min(range.offset));
+        ClientRead {
+            range,
+            verification: if verify {
+                Verification::Store
+            } else {
+                Verification::Receiver
+            },
+            span: start - start % GROUP_BYTES..range.end().max(span.end.into()),
+        }
+    }
+}
 
 impl Chunks {
     /// Checks a client's right to read a range of a chunk. Returns the response that precedes the
@@ -55,15 +79,15 @@ impl Chunks {
     /// request failed; `Err` means that the stream itself failed.
     pub(crate) async fn send_to_client(
         self: &Arc<Self>,
-        range: ChunkRange,
-        verification: Verification,
+        read: &ClientRead,
         stream: &mut Stream,
     ) -> Result<Option<Code>> {
+        let range = read.range;
         if range.chunk.redundancy.is_erasure_coded() {
-            return Box::pin(self.send_coded_range(range, verification, stream)).await;
+            return Box::pin(self.send_coded_range(read, stream)).await;
         }
         let is_short = !range.is_entire() && range.len as usize <= SMALL_PIECE_BYTES;
-        if is_short && verification == Verification::Receiver {
+        if is_short && read.verification == Verification::Receiver {
             let read = async {
                 wait_for_budget(stream, range.len.into()).await?;
                 let (outboard, bytes) = self.read_unverified(vec![range]).await?.remove(0);
@@ -72,25 +96,14 @@ impl Chunks {
             let read = Box::pin(read).await;
             return send_all(stream, read).await;
         }
-        let fragment = FragmentId::from(range.chunk);
-        let store = self.storage.chunk_store();
-        let outboard = async {
-            store.ensure_readable(fragment).await?;
-            store.outboard(range).await
-        };
-        let head = match outboard.await {
-            Ok(outboard) => codec::encode(&chunk_response(range, outboard)),
-            Err(error) => {
-                self.queue_unreadable(fragment, &error);
-                return send_rejection(stream, error.code, &client_failure(error)).await;
-            }
-        };
-        let read = LocalRead {
-            fragment,
+        let local = LocalRead {
+            fragment: range.chunk.into(),
             range: range.bytes(),
-            verification,
+            verification: read.verification,
+            plan: ReadPlan::for_client(read.span.clone()),
         };
-        self.send_range(read, head, client_failure, stream).await
+        self.send_range(local, Receiver::Client(range), stream)
+            .await
     }
 
     /// Like [`Chunks::open_range`], for several ranges of replicated chunks.
@@ -151,15 +164,16 @@ impl Chunks {
     /// Like [`Chunks::send_range`], for any range of an erasure-coded chunk.
     async fn send_coded_range(
         self: &Arc<Self>,
-        range: ChunkRange,
-        verification: Verification,
+        read: &ClientRead,
         stream: &mut Stream,
     ) -> Result<Option<Code>> {
-        let bytes_max = match wait_for_budget(stream, range.len.into()).await {
+        let bytes_max = match wait_for_budget(stream, read.range.len.into()).await {
             Ok(bytes_max) => bytes_max,
             Err(error) => return send_rejection(stream, error.code, &client_failure(error)).await,
         };
-        let mut pieces = CodedRangeReader::new(self, range).verified_by(verification);
+        let mut pieces = CodedRangeReader::new(self, read.range)
+            .verified_by(read.verification)
+            .within(read.span.clone());
         let (head, mut piece) = match pieces.start(bytes_max, stream).await {
             Ok(started) => started,
             Err(error) => return send_rejection(stream, error.code, &client_failure(error)).await,
@@ -175,15 +189,15 @@ impl Chunks {
         }
     }
 
-    /// Sends `head` followed by a range of a local fragment, or an error response. Returns the code
+    /// Sends a response followed by a range of a local fragment, or an error response. Returns the code
     /// of the error if the request failed.
     async fn send_range(
         &self,
         read: LocalRead,
-        head: Vec<u8>,
-        failed: fn(Error) -> Vec<u8>,
+        receiver: Receiver,
         stream: &mut Stream,
     ) -> Result<Option<Code>> {
+        let failed = |error| receiver.failure(error);
         let fragment = read.fragment;
         let piece_bytes_max = match wait_for_budget(stream, read.len()).await {
             Ok(piece_bytes_max) => piece_bytes_max,
@@ -196,14 +210,17 @@ impl Chunks {
             store.ensure_readable(fragment).await?;
             // For the same reason, read all of the range first if the copy is known to be corrupt.
             if store.is_quarantined(fragment) {
-                let mut all = PieceReader::Range(store.clone(), read.clone());
-                while all.next(piece_bytes_max).await?.is_some() {}
+                let mut all = PieceReader::new(store, read.clone(), piece_bytes_max);
+                while all.next().await?.is_some() {}
             }
-            let mut pieces = PieceReader::open(store, read, piece_bytes_max).await?;
-            let first = pieces.next(piece_bytes_max).await?;
-            Ok((pieces, first))
+            let reader = read.open(store).await?;
+            let head = receiver.head(&reader, &read).await?;
+            let mut pieces = PieceReader::new(store, read, piece_bytes_max);
+            pieces.reader = Some(reader);
+            let first = pieces.next().await?;
+            Ok((head, pieces, first))
         };
-        let (mut pieces, mut piece) = match first.await {
+        let (head, mut pieces, mut piece) = match first.await {
             Ok(opened) => opened,
             Err(error) => {
                 self.queue_unreadable(fragment, &error);
@@ -213,7 +230,7 @@ impl Chunks {
         stream.send_frame(&head).await?;
         while let Some(bytes) = piece {
             stream.send_bytes(bytes).await?;
-            piece = match pieces.next(piece_bytes_max).await {
+            piece = match pieces.next().await {
                 Ok(piece) => piece,
                 Err(error) => {
                     // Leave the stream unfinished, so that the receiver cannot treat it as
@@ -228,9 +245,13 @@ impl Chunks {
     }
 
     /// Opens a local fragment, unless its disk is stalled.
-    pub(super) async fn open_local(&self, fragment: FragmentId) -> Result<ChunkReader> {
+    pub(super) async fn open_local(
+        &self,
+        fragment: FragmentId,
+        plan: ReadPlan,
+    ) -> Result<ChunkReader> {
         self.storage.chunk_store().ensure_readable(fragment).await?;
-        self.storage.chunk_store().open_read(fragment).await
+        self.storage.chunk_store().open_for(fragment, plan).await
     }
 
     /// Queues a repair for a fragment that is corrupt, or is missing although it belongs on this node.
@@ -254,47 +275,58 @@ impl Chunks {
     /// Sends a range of a local fragment to another node, verified as it is read.
     pub(crate) async fn serve_to_peer(
         &self,
-        fragment: FragmentId,
-        offset: u32,
-        len: u32,
+        request: call::GetChunk,
         stream: &mut Stream,
     ) -> Result<()> {
-        let failed = |error| codec::encode(&PeerResponse::Failed(error));
-        let head = match self.head_of(fragment, len).await {
-            Ok(head) => codec::encode(&PeerResponse::Fragment(head)),
-            Err(error) => {
-                return send_rejection(stream, error.code, &failed(error))
-                    .await
-                    .map(drop);
-            }
-        };
+        if !request.fragment.is_valid() {
+            let error = Error::from(Reason::Invalid(Invalid::Extent));
+            let sent = send_rejection(stream, error.code, &Receiver::Peer.failure(error)).await;
+            return sent.map(drop);
+        }
+        let offset = u64::from(request.offset);
+        let range = offset..offset + u64::from(request.len);
         let read = LocalRead {
-            fragment,
-            range: u64::from(offset)..u64::from(offset) + u64::from(len),
+            fragment: request.fragment,
+            range: range.clone(),
             verification: Verification::Store,
+            plan: ReadPlan {
+                span: range,
+                is_background: request.is_repair,
+            },
         };
-        self.send_range(read, head, failed, stream).await.map(drop)
+        self.send_range(read, Receiver::Peer, stream)
+            .await
+            .map(drop)
+    }
+}
+
+/// Who gets a range of a local fragment.
+#[derive(Clone, Copy)]
+enum Receiver {
+    Client(ChunkRange),
+    Peer,
+}
+
+impl Receiver {
+    /// Encodes the response, with what the receiver needs besides the bytes to verify or store them.
+    async fn head(self, reader: &ChunkReader, read: &LocalRead) -> Result<Vec<u8>> {
+        if let Receiver::Client(range) = self {
+            let outboard = reader.outboard(range).await?;
+            return Ok(codec::encode(&chunk_response(range, outboard)));
+        }
+        Ok(codec::encode(&PeerResponse::Fragment(FragmentHead {
+            len: read.len() as u32,
+            compression: reader.compression(),
+            trailer: reader.trailer().map(|it| it.encode()).unwrap_or_default(),
+        })))
     }
 
-    /// Returns what another node needs besides the bytes to verify and store a fragment.
-    async fn head_of(&self, fragment: FragmentId, len: u32) -> Result<FragmentHead> {
-        if !fragment.is_valid() {
-            return Err(Reason::Invalid(Invalid::Extent).into());
+    /// Encodes an error response.
+    fn failure(self, error: Error) -> Vec<u8> {
+        match self {
+            Receiver::Client(_) => client_failure(error),
+            Receiver::Peer => codec::encode(&PeerResponse::Failed(error)),
         }
-        let mut head = FragmentHead {
-            len,
-            ..FragmentHead::default()
-        };
-        if fragment.chunk.redundancy.is_erasure_coded() {
-            let reader = self.open_local(fragment).await;
-            let reader = reader.inspect_err(|error| self.queue_unreadable(fragment, error))?;
-            head.compression = reader.compression();
-            head.trailer = reader.trailer().map(|it| it.encode()).unwrap_or_default();
-        } else if self.cluster.view().has_storage_policies() {
-            let requested = self.storage.chunk_store().compression(fragment).await?;
-            head.compression = requested.unwrap_or_default();
-        }
-        Ok(head)
     }
 }
 
@@ -377,22 +409,13 @@ async fn wait_for_budget(stream: &mut Stream, bytes: u64) -> Result<usize> {
     Ok(SMALL_PIECE_BYTES)
 }
 
-/// Reads a range. Part of a small chunk is copied, or it would keep the entire chunk in memory.
-async fn read_owned(reader: &ChunkReader, range: Range<u64>) -> Result<Bytes> {
-    let bytes = reader.read(range).await?;
-    let len = reader.fragment_len();
-    if bytes.len() < PIECE_BYTES.min(len as usize) && len <= SMALL_CHUNK_BYTES_MAX {
-        return Ok(Bytes::copy_from_slice(&bytes));
-    }
-    Ok(bytes)
-}
-
 /// A range of a local fragment that is to be sent.
 #[derive(Clone)]
 struct LocalRead {
     fragment: FragmentId,
     range: Range<u64>,
     verification: Verification,
+    plan: ReadPlan,
 }
 
 impl LocalRead {
@@ -401,53 +424,62 @@ impl LocalRead {
     }
 
     async fn open(&self, store: &ChunkDisks) -> Result<ChunkReader> {
-        let reader = store.open_read(self.fragment).await?;
+        let reader = store.open_for(self.fragment, self.plan.clone()).await?;
         Ok(reader.verified_by(self.verification))
     }
 }
 
 /// Reads a range of a local fragment in pieces.
-enum PieceReader {
-    /// The entire fragment, read sequentially once.
-    Full(ChunkReader),
-    /// The rest of the range, for each piece of which the fragment is opened again.
-    Range(Arc<ChunkDisks>, LocalRead),
+struct PieceReader {
+    store: Arc<ChunkDisks>,
+    /// What has not been read yet.
+    rest: LocalRead,
+    /// The length of the entire range.
+    len: u64,
+    piece_bytes_max: usize,
+    /// `None`: the next piece opens the fragment.
+    reader: Option<ChunkReader>,
 }
 
 impl PieceReader {
-    /// Opens a range for reading in pieces of at most the given size.
+    fn new(store: &Arc<ChunkDisks>, read: LocalRead, piece_bytes_max: usize) -> PieceReader {
+        PieceReader {
+            store: store.clone(),
+            len: read.len(),
+            rest: read,
+            piece_bytes_max,
+            reader: None,
+        }
+    }
+
+    /// Returns the next piece, or `None` at the end.
     ///
     /// # Errors
     /// `not_found`, `corrupt`; `usage` if the range extends beyond the chunk.
-    async fn open(
-        store: &Arc<ChunkDisks>,
-        read: LocalRead,
-        piece_bytes_max: usize,
-    ) -> Result<PieceReader> {
-        // A chunk reader buffers all of a small chunk. Without the budget for that, read the chunk
-        // again for each piece.
-        let may_buffer = piece_bytes_max == PIECE_BYTES || read.len() >= SMALL_CHUNK_BYTES_MAX;
-        if read.range.start == 0 && may_buffer {
-            let reader = read.open(store).await?;
-            if reader.fragment_len() == read.len() {
-                return Ok(PieceReader::Full(reader));
-            }
+    async fn next(&mut self) -> Result<Option<Bytes>> {
+        let reader = self.reader.take();
+        if self.rest.range.is_empty() {
+            return Ok(None);
         }
-        Ok(PieceReader::Range(store.clone(), read))
-    }
-
-    async fn next(&mut self, piece_bytes_max: usize) -> Result<Option<Bytes>> {
-        match self {
-            PieceReader::Full(reader) => reader.next(piece_bytes_max).await,
-            PieceReader::Range(_, rest) if rest.range.is_empty() => Ok(None),
-            PieceReader::Range(store, rest) => {
-                let at = rest.range.start;
-                let len = rest.len().min(piece_bytes_max as u64);
-                let bytes = read_owned(&rest.open(store).await?, at..at + len).await?;
-                rest.range.start += len;
-                Ok(Some(bytes))
-            }
+        let reader = match reader {
+            Some(reader) => reader,
+            None => self.rest.open(&self.store).await?,
+        };
+        let at = self.rest.range.start;
+        let end = self.rest.range.end.min(at + self.piece_bytes_max as u64);
+        let piece = reader.read(at..end).await?;
+        self.rest.range.start = end;
+        // A reader may hold all of a small chunk. Without the budget for that, copy the piece, and read
+        // the chunk again for the next.
+        let budget = match self.piece_bytes_max {
+            PIECE_BYTES => self.len,
+            _ => end - at,
+        };
+        if reader.is_in_memory() && budget < reader.fragment_len() {
+            return Ok(Some(Bytes::copy_from_slice(&piece)));
         }
+        self.reader = Some(reader);
+        Ok(Some(piece))
     }
 }
 
@@ -504,11 +536,11 @@ mod tests {
                     fragment,
                     range: from as u64..len as u64,
                     verification: Verification::Receiver,
+                    plan: ReadPlan::default(),
                 };
-                let opened = PieceReader::open(&store, read, piece_bytes_max).await;
-                let mut pieces = opened.unwrap();
+                let mut pieces = PieceReader::new(&store, read, piece_bytes_max);
                 let mut received = Vec::new();
-                while let Some(piece) = pieces.next(piece_bytes_max).await.unwrap() {
+                while let Some(piece) = pieces.next().await.unwrap() {
                     assert!(piece.len() <= piece_bytes_max);
                     received.extend_from_slice(&piece);
                 }

@@ -50,7 +50,7 @@ pub(super) struct FragmentSearch {
     failed: Vec<(NodeId, Error)>,
     /// The latest report of a missing or corrupt fragment.
     last_loss: Option<Error>,
-    is_repair: bool,
+    pub(super) is_repair: bool,
 }
 
 impl FragmentSearch {

@@ -16,12 +16,12 @@ use crate::chunk::quorum::{Holder, Quorum};
 use crate::chunk::slices::SliceReader;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::CHUNK_BYTES_MAX;
+use dfs_core::limits::{CHUNK_BYTES_MAX, SMALL_CHUNK_BYTES_MAX};
 use dfs_core::types::{Ack, ChunkId, Compression, FragmentId, FragmentLayout, NodeId};
 use dfs_env::worker::detach;
 use dfs_net::Stream;
 use dfs_proto::{ChunkCheck, call};
-use dfs_store::chunks::{DiskWriter, FragmentTrailer};
+use dfs_store::chunks::{DiskWriter, FragmentTrailer, ReadPlan};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
@@ -63,8 +63,13 @@ impl Chunks {
             .ensure_redundancy_in_use(chunk.redundancy)
             .await?;
         let compression = self.usable_compression(request.compression).await;
+        let mut counted_len = len;
+        if chunk.redundancy.is_erasure_coded() {
+            // A fragment takes a writer of its store like a large chunk, however short it is.
+            counted_len = len.max(SMALL_CHUNK_BYTES_MAX as u32);
+        }
         let permit = caller
-            .acquire_write_permit(len, &self.admin_permits)
+            .acquire_write_permit(counted_len, &self.admin_permits)
             .await?;
         let view = self.cluster.view();
         let quorum = self.quorum(&view, chunk, request.ack);
@@ -93,8 +98,7 @@ impl Chunks {
         stream.report_progress(&link, Box::pin(durable)).await
     }
 
-    /// Returns the compression that a client requests, unless no policy has enabled it. Copies between
-    /// nodes would not keep it then.
+    /// Returns the compression that a client requests, unless no policy has enabled it.
     async fn usable_compression(&self, requested: Compression) -> Compression {
         let is_usable =
             || requested == Compression::Off || self.cluster.view().has_storage_policies();
@@ -387,7 +391,8 @@ impl Chunks {
             write.clone().await?;
         }
         let ReplicaSource::Memory(bytes) = content.source.clone() else {
-            let mut reader = self.storage.chunk_store().open_read(replica).await?;
+            let store = self.storage.chunk_store();
+            let mut reader = store.open_for(replica, ReadPlan::BACKGROUND).await?;
             let mut forward = self.start_forward(holder, content);
             while let Some(bytes) = reader.next(PIECE_BYTES).await? {
                 forward.send(bytes).await;

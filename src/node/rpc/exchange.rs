@@ -3,6 +3,7 @@
 
 use crate::auth::audit::pending::Audited;
 use crate::caller::{Caller, Cancellation, local_failure_as_unavailable};
+use crate::chunk::read::ClientRead;
 use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::replica::group::Group;
@@ -20,7 +21,6 @@ use dfs_core::types::{ChunkRange, FeatureLevel};
 use dfs_net::{Incoming, Peer, Stream};
 use dfs_proto::call::client::PutChunk;
 use dfs_proto::{ClientRequest, ClientResponse, RequestHeader};
-use dfs_store::chunks::Verification;
 use std::sync::Arc;
 
 /// Serves one client stream. Returns an error only if the stream itself fails: a failed request is
@@ -104,7 +104,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
 
 /// The raw bytes that follow a response.
 enum Content {
-    Range(ChunkRange, Verification),
+    Range(ClientRead),
     Ranges(Vec<ChunkRange>),
 }
 
@@ -112,10 +112,10 @@ fn requested_content(call: &ClientRequest) -> Option<Content> {
     Some(match call {
         ClientRequest::GetChunk {
             range,
-            verify: true,
+            verify,
+            span,
             ..
-        } => Content::Range(*range, Verification::Store),
-        ClientRequest::GetChunk { range, .. } => Content::Range(*range, Verification::Receiver),
+        } => Content::Range(ClientRead::new(*range, *verify, span)),
         ClientRequest::GetRanges(ranges) => Content::Ranges(ranges.iter().map(|it| it.1).collect()),
         _ => return None,
     })
@@ -358,13 +358,12 @@ impl Node {
         mut stream: Stream,
     ) -> Result<Option<Code>> {
         bill.pay(&mut stream).await?;
-        let (range, verification) = match content {
-            Content::Range(range, verification) => (range, verification),
+        let read = match content {
+            Content::Range(read) => read,
             Content::Ranges(all) => return self.chunks.send_ranges(all, &mut stream).await,
         };
-        let sending = self.chunks.send_to_client(range, verification, &mut stream);
-        let failure = sending.await?;
-        if failure.is_none() && u64::from(range.len) >= SMALL_CHUNK_BYTES_MAX {
+        let failure = self.chunks.send_to_client(&read, &mut stream).await?;
+        if failure.is_none() && u64::from(read.range.len) >= SMALL_CHUNK_BYTES_MAX {
             // In a task of its own, so that a client that has gone does not delay a shutdown.
             let linger = Box::pin(stream.split().0.linger());
             self.env.spawn.spawn("deliver chunk", linger);

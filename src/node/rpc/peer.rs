@@ -10,7 +10,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::types::{FragmentId, NodeId, ReadLevel, Subject};
 use dfs_net::Stream;
 use dfs_proto::call::PinVersion;
-use dfs_proto::call::{PutChunk, RelayChunk};
+use dfs_proto::call::{GetChunk, PutChunk, RelayChunk};
 use dfs_proto::space::{SpaceAnswer, SpaceQuery};
 use dfs_proto::{NodeHeartbeat, PeerRequest, PeerResponse};
 use std::sync::Arc;
@@ -79,7 +79,16 @@ async fn respond(
             fragment,
             offset,
             len,
-        } => Box::pin(node.chunks.serve_to_peer(fragment, offset, len, stream)).await,
+            is_repair,
+        } => {
+            let request = GetChunk {
+                fragment,
+                offset,
+                len,
+                is_repair,
+            };
+            Box::pin(node.chunks.serve_to_peer(request, stream)).await
+        }
         PeerRequest::RaftSnapshot {
             group,
             from: _,

@@ -219,6 +219,7 @@ async fn only_sending_all_bytes_of_a_chunk_gives_the_right_to_read_it() {
                 proof,
                 range,
                 verify: true,
+                span: 0..0,
             },
             Bytes::new(),
         )

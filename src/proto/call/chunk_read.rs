@@ -10,8 +10,9 @@ calls! {
     PeerResponse in PeerResponse: response => response;
 
     /// Reads a range of a fragment that the receiver stores. The bytes follow the response.
-    GetChunk { fragment: FragmentId, offset: u32, len: u32 }
-        as GetFragment { fragment, offset, len } -> FragmentHead { Fragment(head) => head }
+    GetChunk { fragment: FragmentId, offset: u32, len: u32, is_repair: bool }
+        as GetFragment { fragment, offset, len, is_repair }
+        -> FragmentHead { Fragment(head) => head }
 
     /// Has the receiver rebuild a parity fragment that does not match its chunk.
     WrongParity { fragment: FragmentId, chunk_len: u32 } as WrongParity(fragment, chunk_len)
@@ -35,6 +36,7 @@ mod tests {
             fragment,
             offset: 1,
             len: 2,
+            is_repair: true,
         };
         let head = FragmentHead {
             len: 2,

@@ -105,7 +105,7 @@ calls! {
     RenewTicket(ticket: ReadTicket) -> ReadTicket { ReadTicket(ticket) => ticket }
     RenewRead(renewal: Box<RenewalTicket>)
         -> (ReadTicket, Box<RenewalTicket>) { ReadRenewed(ticket, renewal) => (ticket, renewal) }
-    GetChunk { proof: Proof, range: ChunkRange, verify: bool }
+    GetChunk { proof: Proof, range: ChunkRange, verify: bool, span: std::ops::Range<u32> }
         -> (u32, Bytes) { Chunk { len, outboard } => (len, outboard) }
     GetRanges(ranges: Vec<(Proof, ChunkRange)>) -> Vec<Bytes> { Outboards(outboards) => outboards }
 

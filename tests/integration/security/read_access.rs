@@ -303,6 +303,7 @@ fn a_client_gains_nothing_by_lying() {
                 proof,
                 range,
                 verify: true,
+                span: 0..u32::MAX,
             });
             assert_bad_proof(ClientRequest::GetRanges(vec![
                 (own, own.right),

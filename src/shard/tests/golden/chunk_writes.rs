@@ -102,6 +102,7 @@ fn the_encoding_of_relays_and_batched_requests_is_stable() {
         proof,
         range,
         verify: false,
+        span: 1..9,
     };
     golden::value("wire-unverified-reads", &unverified);
     let ranges = ClientRequest::GetRanges(vec![(proof, range)]);
