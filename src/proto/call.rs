@@ -40,11 +40,12 @@ use table::calls;
 
 pub use crate::peer::FragmentHead;
 pub use crate::peer::bulk::ReferencePage;
+pub use crate::peer::inspection::{CopyCondition, InspectedCopy};
 pub use bulk::{
     CoalescedDigest, HeartbeatsFrom, ListAssigned, LocationsSince, ReferencedInShards, SampleLoad,
 };
 pub use ca::{CipherOfCa, ManageCa, ReissueUser, StoreCaStep};
-pub use chunk_read::{GetChunk, WrongParity};
+pub use chunk_read::{GetChunk, Inspect, WrongParity};
 pub use chunk_repair::{Damage, DiskLost, Losses, Missing, NameLostFiles, Referenced};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk, RelayChunk};
 pub use table::{ClientCall, PeerCall};

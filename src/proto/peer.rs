@@ -11,6 +11,7 @@
 //! ```
 
 pub(crate) mod bulk;
+pub(crate) mod inspection;
 pub(crate) mod range;
 
 use crate::admin::chunks::{ChunkResponse, LossQuery, NodeDamage};
@@ -28,6 +29,7 @@ use crate::cluster::heartbeat::{
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::join_secret;
 use crate::cluster::view::ClusterView;
+use crate::peer::inspection::InspectedCopy;
 use crate::read::info::{FsckPart, FsckReport};
 use bytes::Bytes;
 use dfs_core::codec;
@@ -318,6 +320,8 @@ pub enum PeerRequest {
     DiskLost,
     /// An administrator's request about one of the receiver's disks.
     Disk(DiskRequest),
+    /// Returns what is left of the receiver's copies of a chunk, corrupt ones included.
+    InspectChunk(ChunkId),
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -397,6 +401,7 @@ pub enum PeerResponse {
     Damage(NodeDamage),
     Losses(Box<ChunkResponse>),
     Disk(Box<DiskResponse>),
+    Inspected(Vec<InspectedCopy>),
 }
 
 /// One Raft message to a replica.

@@ -85,6 +85,8 @@ struct ChunkFetch<'a, S> {
     missed: bool,
     /// Nodes beyond the first list of owners have been considered.
     refreshed: bool,
+    /// The cluster has called the chunk stored although all owners had failed.
+    was_stored: bool,
 }
 
 impl<'a> Fetcher<'a> {
@@ -146,6 +148,7 @@ impl<'a> Fetcher<'a> {
                 advanced: false,
                 missed: false,
                 refreshed: false,
+                was_stored: false,
             };
             fetch.run().await?;
             sink.checkpoint();
@@ -196,7 +199,8 @@ impl<S: Sink> ChunkFetch<'_, S> {
             if std::mem::take(&mut self.advanced) || !was_busy && rounds == 0 {
                 retry.reset(rpc.timeout());
             }
-            let paused = if self.is_lost() || !was_busy && rounds >= ROUNDS_MAX {
+            let is_lost = self.is_lost() && !self.may_be_repaired().await;
+            let paused = if is_lost || !was_busy && rounds >= ROUNDS_MAX {
                 Err(cause)
             } else {
                 retry.pause(&*rpc.env().rng, cause, Backoff::Normal).await
@@ -204,8 +208,19 @@ impl<S: Sink> ChunkFetch<'_, S> {
             if let Err(cause) = paused {
                 return Err(self.explain(cause).await);
             }
+            if self.is_lost() {
+                self.strikes.values_mut().for_each(|strikes| *strikes -= 1);
+            }
             rounds += u32::from(!was_busy);
         }
+    }
+
+    /// Returns whether the owners are worth another round: the failed reads have started a repair,
+    /// which may assemble the chunk from its corrupt copies or has just done so.
+    async fn may_be_repaired(&mut self) -> bool {
+        let state = self.ask_state().await;
+        state.has_undecided()
+            || !state.has_verdict() && !std::mem::replace(&mut self.was_stored, true)
     }
 
     /// Converts the last error into an error about the file.

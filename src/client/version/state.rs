@@ -27,7 +27,7 @@ impl UnreadableChunks {
         self.states.values().any(|it| *it != ChunkState::Undecided)
     }
 
-    fn has_undecided(&self) -> bool {
+    pub(crate) fn has_undecided(&self) -> bool {
         self.states.values().any(|it| *it == ChunkState::Undecided)
     }
 

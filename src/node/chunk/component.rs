@@ -2,6 +2,7 @@
 
 use crate::chunk::pins::Pins;
 use crate::chunk::repair_queue::RepairQueue;
+use crate::chunk::repair_queue::backoff::AssemblyBackoff;
 use crate::cluster::component::Cluster;
 use crate::local::Local;
 use crate::replica::group::Group;
@@ -33,6 +34,8 @@ pub(crate) struct Chunks {
     pub(super) parity_memory: Semaphore,
     /// Missing and corrupt copies that were noticed; `Repair` drains it.
     pub(super) repair_queue: RepairQueue,
+    /// The chunks that could not be assembled from their corrupt copies.
+    pub(super) assembly_backoff: Mutex<AssemblyBackoff>,
     /// Bridges the time until a scan reports a loss.
     pub(super) recent_loss: Mutex<Option<RecentLoss>>,
     /// The nodes that are being probed, each with the time since which it has not responded.
@@ -80,6 +83,7 @@ impl Chunks {
             admin_permits: WritePermits::default(),
             parity_memory: Semaphore::new(PARITY_BYTES_MAX),
             repair_queue: RepairQueue::default(),
+            assembly_backoff: Mutex::default(),
             recent_loss: Mutex::default(),
             probed: Mutex::default(),
             failing_until: Mutex::default(),

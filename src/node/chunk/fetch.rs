@@ -1,5 +1,12 @@
 //! Makes a missing or corrupt fragment durable on this node: copies it from a node that has it, or
 //! else rebuilds it from k others. Called by `repair` and for confirmations.
+//!
+//! If too few intact copies are left, `assemble` uses the corrupt ones: `inspect` finds what is left
+//! of them, and `plan` chooses the sources.
+
+mod assemble;
+mod inspect;
+mod plan;
 
 use crate::chunk::component::Chunks;
 use crate::chunk::forward::{STALL_TIMEOUT, with_timeout};
@@ -76,7 +83,11 @@ impl Chunks {
                 // The rebuild has asked all nodes, and may have come across a copy.
                 may_rebuild = false;
             } else if !search.widen().await {
-                return Ok(false);
+                // While nodes are down, many chunks may be absent without any corruption.
+                let may_be_corrupt = search.absence() == Absence::Lost
+                    || search.has_met_corruption
+                    || self.storage.chunk_store().is_quarantined(fragment);
+                return Ok(may_be_corrupt && self.assemble(fragment).await?.is_some());
             }
         }
     }

@@ -33,6 +33,14 @@ pub(super) struct FragmentBlock {
     pub(super) compression: Compression,
 }
 
+/// What one holder has of a stripe. Only the holder has verified the bytes.
+pub(super) struct HeldBlock {
+    pub(super) bytes: Bytes,
+    /// `None` for a replica.
+    pub(super) trailer: Option<FragmentTrailer>,
+    compression: Compression,
+}
+
 /// The result of reading a stripe from some holders.
 enum Attempt {
     Verified(FragmentBlock),
@@ -179,6 +187,24 @@ impl Chunks {
         timeout: Duration,
         is_repair: bool,
     ) -> Result<FragmentBlock> {
+        let block = self
+            .read_stripe_on(holder, stripe, timeout, is_repair)
+            .await?;
+        Ok(FragmentBlock {
+            bytes: block.bytes,
+            outboard: outboard_of(block.trailer)?,
+            compression: block.compression,
+        })
+    }
+
+    /// Reads a holder's part of a stripe. Its copy may be quarantined.
+    pub(super) async fn read_stripe_on(
+        &self,
+        holder: Holder,
+        stripe: Stripe,
+        timeout: Duration,
+        is_repair: bool,
+    ) -> Result<HeldBlock> {
         let (node, fragment) = holder;
         if node == self.local.id {
             let read = self.read_local_block(fragment, stripe, is_repair);
@@ -208,9 +234,9 @@ impl Chunks {
                 )));
             }
         }
-        Ok(FragmentBlock {
+        Ok(HeldBlock {
             bytes: bytes.freeze(),
-            outboard: outboard_of(trailer)?,
+            trailer,
             compression: head.compression,
         })
     }
@@ -220,7 +246,7 @@ impl Chunks {
         fragment: FragmentId,
         stripe: Stripe,
         is_repair: bool,
-    ) -> Result<FragmentBlock> {
+    ) -> Result<HeldBlock> {
         let range = stripe.range_in(fragment.index);
         let range = u64::from(range.start)..u64::from(range.end);
         let plan = ReadPlan {
@@ -229,9 +255,9 @@ impl Chunks {
         };
         let reader = self.open_local(fragment, plan).await?;
         let bytes = reader.read(range).await?;
-        Ok(FragmentBlock {
+        Ok(HeldBlock {
             bytes,
-            outboard: outboard_of(reader.trailer())?,
+            trailer: reader.trailer(),
             compression: reader.compression(),
         })
     }

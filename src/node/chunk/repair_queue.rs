@@ -1,6 +1,8 @@
 //! Work that the chunk paths leave for the backfill task: fragments to fetch before the next scan,
 //! because a read or a scrub found corruption or another node sent a repair hint; hints to send;
-//! and requests for a scan.
+//! and requests for a scan. `backoff` spaces out the attempts to repair a lost chunk.
+
+pub(super) mod backoff;
 
 use dfs_core::types::{FragmentId, NodeId};
 use parking_lot::Mutex;

@@ -50,6 +50,8 @@ pub(super) struct FragmentSearch {
     failed: Vec<(NodeId, Error)>,
     /// The latest report of a missing or corrupt fragment.
     last_loss: Option<Error>,
+    /// A holder has reported that its copy is corrupt.
+    pub(super) has_met_corruption: bool,
     pub(super) is_repair: bool,
 }
 
@@ -77,6 +79,7 @@ impl FragmentSearch {
             responded: BTreeSet::new(),
             failed: Vec::new(),
             last_loss: None,
+            has_met_corruption: false,
             is_repair: false,
         };
         search.sort_holders();
@@ -149,6 +152,7 @@ impl FragmentSearch {
     /// Stops using a holder.
     pub(super) fn record_failure(&mut self, holder: Holder, error: Error) {
         self.holders.retain(|other| *other != holder);
+        self.has_met_corruption |= error.code == Code::Corrupt;
         if is_lost(&error) {
             // Backfill may bring a missing fragment there, which the node's listing then shows.
             if error.code == Code::Corrupt || !self.chunk.redundancy.is_erasure_coded() {

@@ -7,6 +7,7 @@ use crate::cluster::view::ClusterState;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkId, NodeId};
 use dfs_proto::{ChunkCheck, ChunkState, ChunkStates, Proof};
+use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -14,9 +15,14 @@ use std::time::Duration;
 const SEARCHED_CHUNKS_MAX: usize = 256;
 /// How long a node remembers a loss that it has seen. By then the scans of its owners report it.
 const LOSS_KEPT_FOR: Duration = Duration::from_secs(600);
+/// Chunks of one request that are inspected before they are called lost, and the time for that. A
+/// read asks for one chunk, and waits 5 s.
+const INSPECTED_CHUNKS_MAX: usize = 8;
+const INSPECTION_WAIT: Duration = Duration::from_secs(2);
 
 impl Chunks {
-    /// Returns the state of the chunk of each proof.
+    /// Returns the state of the chunk of each proof. One that repair is about to assemble from corrupt
+    /// copies is undecided, so that the client waits for it.
     ///
     /// # Errors
     /// `denied` unless all proofs are the caller's and valid. Anyone could otherwise learn whether the
@@ -32,7 +38,20 @@ impl Chunks {
             signer.verify(proof)?;
             chunks.push((proof.right.chunk, proof.right.chunk_len));
         }
-        Ok(self.states(&chunks).await)
+        let mut found = self.states(&chunks).await;
+        let mut inspections = Vec::new();
+        for ((chunk, _), state) in chunks.iter().zip(&mut found.states) {
+            if *state == ChunkState::Lost && inspections.len() < INSPECTED_CHUNKS_MAX {
+                inspections.push(async move {
+                    if self.can_assemble(*chunk).await {
+                        *state = ChunkState::Undecided;
+                    }
+                });
+            }
+        }
+        // A chunk whose inspection has not ended counts as lost.
+        let _ = tokio::time::timeout(INSPECTION_WAIT, join_all(inspections)).await;
+        Ok(found)
     }
 
     /// Returns the state of each chunk, given with its length, and records the losses.

@@ -289,6 +289,10 @@ impl Node {
                 self.repair.on_remote_disk_loss();
                 Ok(PeerResponse::Done)
             }
+            PeerRequest::InspectChunk(chunk) => {
+                let copies = Box::pin(self.chunks.inspect_locally(chunk)).await?;
+                Ok(PeerResponse::Inspected(copies))
+            }
             PeerRequest::RepairNow => {
                 self.chunks.repair_queue().request_scan();
                 Ok(PeerResponse::Done)

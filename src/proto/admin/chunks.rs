@@ -15,7 +15,7 @@ pub enum ChunkState {
     /// The nodes that respond have a replica, or k fragments.
     Stored,
     /// They have too little, and the other nodes have been silent so briefly that they may be
-    /// restarting.
+    /// restarting. Or repair is about to assemble the chunk from corrupt copies.
     Undecided,
     /// They have too little, and the other nodes are down.
     Offline,

@@ -1,8 +1,9 @@
 //! The calls between nodes that read fragments.
 
 use crate::call::table::{PeerCall, calls};
+use crate::peer::inspection::InspectedCopy;
 use crate::peer::{FragmentHead, PeerRequest, PeerResponse};
-use dfs_core::types::FragmentId;
+use dfs_core::types::{ChunkId, FragmentId};
 
 calls! {
     impl PeerCall;
@@ -17,13 +18,17 @@ calls! {
     /// Has the receiver rebuild a parity fragment that does not match its chunk.
     WrongParity { fragment: FragmentId, chunk_len: u32 } as WrongParity(fragment, chunk_len)
         -> () { Done => () }
+
+    /// Returns what is left of the receiver's copies of a chunk, corrupt ones included.
+    Inspect { chunk: ChunkId } as InspectChunk(chunk)
+        -> Vec<InspectedCopy> { Inspected(copies) => copies }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use dfs_core::codec::golden;
-    use dfs_core::types::{ChunkHash, ChunkId, Compression, Redundancy};
+    use dfs_core::types::{ChunkHash, Compression, Redundancy};
 
     #[test]
     fn the_encoding_of_fragment_reads_is_stable() {

@@ -3,6 +3,7 @@
 
 mod ca_rotation;
 mod chains;
+mod corrupt_chunks;
 mod corrupt_logs;
 mod corrupt_records;
 mod cut_links;

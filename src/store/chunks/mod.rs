@@ -75,7 +75,8 @@
 //!
 //! # Invariants
 //! 1. A chunk that [`ChunkWriter::finish`] acknowledged is readable after any crash.
-//! 2. Every returned byte has been verified against the chunk's hash, or its parity checksum.
+//! 2. Every returned byte has been verified against the chunk's hash, or its parity checksum, unless
+//!    its type says otherwise.
 //! 3. A chunk whose removal [`ChunkStore::remove`] acknowledged does not reappear after a crash.
 //! 4. An index rebuilt from scratch equals the incrementally maintained one. After a crash, the row
 //!    of a file whose compression was interrupted may be stale until it is confirmed or scrubbed.
@@ -119,5 +120,6 @@ pub use large::outboard::{Outboard, OutboardBuilder};
 pub use large::trailer::{FragmentTrailer, ParityChecksum};
 pub use options::ChunkOptions;
 pub use reader::{ChunkReader, Verification};
+pub use repair::{Remains, StoredCopy};
 pub use store::ChunkStore;
 pub use writer::{ChunkWriter, aligned_buffer};

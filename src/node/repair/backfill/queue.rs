@@ -168,6 +168,12 @@ impl Repair {
                 Err(error) => last = error,
             }
         }
+        if self.storage.chunk_store().is_quarantined(fragment)
+            && let Some(len) = self.chunks.assemble(fragment).await?
+        {
+            self.backfill.record_fetch(fragment, len);
+            return Ok(());
+        }
         Err(last)
     }
 

@@ -8,6 +8,7 @@ use crate::chunks::index::rows::ChunkUsage;
 use crate::chunks::io::ReadPlan;
 use crate::chunks::layout::fragment_len;
 use crate::chunks::reader::ChunkReader;
+use crate::chunks::repair::StoredCopy;
 use crate::chunks::store::ChunkStore;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
@@ -215,6 +216,11 @@ impl ChunkDisks {
                 repaired => Ok(repaired?.is_some()),
             }
         })
+    }
+
+    /// See [`ChunkStore::inspect`].
+    pub fn inspect(&self, id: FragmentId) -> BoxFuture<'_, Result<Option<StoredCopy>>> {
+        self.find(move |store| async move { store.inspect(id).await })
     }
 
     /// Removes a chunk from all working disks. A copy on a failed disk reappears if that disk
