@@ -424,6 +424,9 @@ impl Repair {
         let now = self.env.clock.now();
         (self.gc.failures.lock()).record(stats.as_ref().err(), *from != first, now);
         log_cycle(mode, &stats);
+        if mode == GcMode::Immediate {
+            self.storage.chunk_store().request_compaction();
+        }
         if let Ok(stats) = &stats {
             self.totals().collected.inc_by(stats.removed);
             self.totals().collected_bytes.inc_by(stats.bytes);

@@ -131,6 +131,8 @@ impl Status {
             let what = format!("it accepts no new data ({})", error.message);
             problems.push(("disk_full", what));
         }
+        let blocked = self.storage.chunk_store().blocked_compactions().into_iter();
+        problems.extend(blocked.map(|what| ("disk_full", what)));
         for (group, running) in self.replicas.awake() {
             if running.raft().is_leader() && running.machine().lacks_snapshot_space() {
                 let what = format!(

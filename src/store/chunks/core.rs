@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// Maximum number of times that a read follows a record which compaction moves concurrently.
@@ -38,6 +39,10 @@ pub(super) struct Core {
     pub quarantine: Quarantine,
     /// Notified when a pack may have become eligible for compaction.
     pub compaction: Notify,
+    /// The next compaction also takes packs with few dead bytes.
+    pub compaction_requested: AtomicBool,
+    /// The error of the last compaction, if it has lacked space.
+    pub compaction_blocked: Mutex<Option<Error>>,
     /// The pack that receives appends. After recovery it changes only under `appending`.
     pub active_pack: Mutex<Option<ActivePack>>,
     /// The queue of the appender.
@@ -139,17 +144,6 @@ impl Core {
             Err(error) => Err(error),
             Ok(()) => Ok(tombstones.len() as u32),
         }
-    }
-
-    /// Returns true if at least half of the pack is dead and it is not the active pack.
-    pub fn is_compactable(&self, pack: u64) -> bool {
-        let Some(row) = self.index.row(pack) else {
-            return false;
-        };
-        let used = row.end.saturating_sub(layout::data_start(row.slots));
-        !self.is_active(pack)
-            && row.records > 0
-            && (row.dead_bytes.saturating_mul(2) >= used || row.dead_records >= row.records)
     }
 
     /// Returns a chunk's location, or `None` if the chunk is absent or known to be corrupt.

@@ -39,7 +39,7 @@
 //! A chunk file is unlinked and its directory is synced. A pack record gets a tombstone in a slot
 //! at the start of its own pack. The slots are allocated with the pack, so removal needs no space,
 //! and they are deleted with it, so no other pack has to keep them. Synced records are never
-//! modified. When half of a pack is dead, compaction copies its live records and removes it.
+//! modified. When enough of a pack is dead, compaction copies its live records and removes it.
 //!
 //! # Index
 //! The index maps ids to locations. It is a cache: changes are flushed to its KV engine in

@@ -8,6 +8,7 @@ use dfs_core::limits::{
 };
 use dfs_core::types::{Compression, FragmentId};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 /// Sizes and limits of a chunk store.
@@ -58,6 +59,9 @@ pub struct ChunkOptions {
     /// Whether packs are compacted in the background. If false, only `ChunkStore::compact`
     /// compacts them.
     pub compact_in_background: bool,
+    /// Counts the bytes that compaction has copied. The stores of a node share it, so that it does not
+    /// fall when a disk goes.
+    pub rewritten_bytes: Arc<AtomicU64>,
     /// Stops the process (`fail_stop`), except on a chunk disk and in tests.
     pub on_fatal: OnFatal,
 }
@@ -85,6 +89,7 @@ impl Default for ChunkOptions {
             index_changes_max: 16_384,
             index_flush_after: Duration::from_secs(1),
             compact_in_background: true,
+            rewritten_bytes: Arc::default(),
             on_fatal: Arc::new(|what, error| crate::fail_stop(what, error)),
         }
     }

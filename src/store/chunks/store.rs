@@ -24,6 +24,7 @@ use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 
 /// All chunks of one disk. See the module documentation for the invariants.
@@ -80,6 +81,8 @@ impl ChunkStore {
                 large,
                 quarantine: Quarantine::default(),
                 compaction: Notify::new(),
+                compaction_requested: Default::default(),
+                compaction_blocked: Default::default(),
                 active_pack: Default::default(),
                 ops,
                 appending: Default::default(),
@@ -267,13 +270,24 @@ impl ChunkStore {
         &self.recovered.corruption
     }
 
-    /// Compacts every pack that is at least half dead and returns the number removed. Also runs in
+    /// Compacts every pack of which enough is dead, and returns the number removed. Also runs in
     /// the background, unless the options disable that.
     ///
     /// # Errors
     /// `no_space` when live records cannot be copied.
     pub async fn compact(&self) -> Result<u64> {
         compaction::compact_all(&self.core).await
+    }
+
+    /// Has the next compaction, which starts at once, also take packs with few dead bytes.
+    pub fn request_compaction(&self) {
+        (self.core.compaction_requested).store(true, Ordering::Relaxed);
+        self.core.compaction.notify_one();
+    }
+
+    /// Returns the bytes of the dead records in all packs.
+    pub fn dead_bytes(&self) -> u64 {
+        self.core.index.dead_bytes()
     }
 
     /// Closes the active pack, so that it can be compacted. The next small chunk starts a new pack.

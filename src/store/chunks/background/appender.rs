@@ -30,10 +30,6 @@ use tokio::sync::{mpsc, watch};
 const DROP_CACHE_LOOKBACK_BYTES: u64 = 4 << 20;
 const PAGE_BYTES: u64 = 4_096;
 
-/// The active pack is closed for compaction once half of it and this many bytes are dead. On a full
-/// disk, no append would ever close it.
-const ACTIVE_DEAD_BYTES_MAX: u64 = 4 << 20;
-
 /// Maximum number of operations in one group commit.
 const BATCH_OPS_MAX: usize = 1_024;
 /// Maximum bytes in one group commit. More would save few syncs, and delay all chunks in it.
@@ -145,11 +141,6 @@ impl Appender {
         let (appends, mut removals) = self.plan(ops, located);
         removals.extend(self.append(appends).await);
         self.remove_records(removals).await;
-        if let Some((_, row)) = self.active()
-            && row.dead_bytes >= ACTIVE_DEAD_BYTES_MAX.max(row.end / 2)
-        {
-            self.core.close_active_pack();
-        }
     }
 
     fn active(&self) -> Option<(ActivePack, PackRow)> {
@@ -350,9 +341,7 @@ impl Appender {
             index_batch.apply();
             let replies = removals.into_iter().filter_map(|removal| removal.reply);
             respond(replies, done.map(|_| true));
-            if self.core.is_compactable(pack) {
-                self.core.compaction.notify_one();
-            }
+            self.core.compaction.notify_one();
         }
     }
 }

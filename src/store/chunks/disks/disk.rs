@@ -25,6 +25,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// twentieth of a small disk.
 const RESERVED_BYTES_MAX: u64 = 256 * MIB;
 const RESERVED_SHARE: u64 = 20;
+/// The packs of a small disk are not smaller than this, because each has 64 KiB of tombstone slots.
+const PACK_BYTES_MIN: u64 = MIB;
 
 /// Returns the bytes that new chunks leave free on a chunk disk of this size.
 pub fn reserved_bytes(total: u64) -> u64 {
@@ -169,11 +171,10 @@ impl ChunkDisk {
             on_fatal: Arc::new(move |_, error| failing.fail(describe(error))),
             ..setup.options.clone()
         };
-        // A full disk that has no reserve for a pack may be unable to compact. A file frees its space
-        // without that.
-        let space = locked.disk.space(dir).await;
-        if space.is_ok_and(|space| reserved_bytes(space.total) < options.pack_bytes_max) {
-            options.buffer_bytes_max = 0;
+        // The reserved space must hold the live records of any pack.
+        if let Ok(space) = locked.disk.space(dir).await {
+            let fitting = PACK_BYTES_MIN.max(reserved_bytes(space.total) / 2);
+            options.pack_bytes_max = options.pack_bytes_max.min(fitting);
         }
         let env = Env {
             disk: locked.disk,

@@ -2,7 +2,7 @@
 //! errors of the `ChunkStore` methods with the same names. The result from a disk that has failed
 //! meanwhile is discarded (invariant 1).
 
-use crate::chunks::disks::set::ChunkDisks;
+use crate::chunks::disks::set::{ChunkDisks, Working};
 use crate::chunks::hash::{first_page, next_page};
 use crate::chunks::index::rows::ChunkUsage;
 use crate::chunks::io::ReadPlan;
@@ -17,6 +17,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Most chunks that one call of `check_from` verifies.
 const CHECKED_CHUNKS_MAX: usize = 4_096;
@@ -305,6 +306,37 @@ impl ChunkDisks {
     pub fn totals(&self) -> (u64, u64) {
         let chunks = self.sum(|store| store.totals().0);
         (chunks, self.sum(|store| store.totals().1))
+    }
+
+    /// See [`ChunkStore::dead_bytes`].
+    pub fn dead_bytes(&self) -> u64 {
+        self.sum(ChunkStore::dead_bytes)
+    }
+
+    /// Returns the bytes that compaction has copied on all disks since the start.
+    pub fn rewritten_bytes(&self) -> u64 {
+        let options = &self.data_store().core.options;
+        options.rewritten_bytes.load(Ordering::Relaxed)
+    }
+
+    /// See [`ChunkStore::request_compaction`].
+    pub fn request_compaction(&self) {
+        for (_, store) in self.working() {
+            store.request_compaction();
+        }
+    }
+
+    /// Describes each disk that has no space to compact its packs, with what to do.
+    pub fn blocked_compactions(&self) -> Vec<String> {
+        let describe = |(disk, store): &Working| {
+            let why = store.core.compaction_blocked.lock().clone()?.message;
+            Some(format!(
+                "it cannot free the space of deleted chunks in {} ({why}); remove other files \
+                 from that file system, or enlarge it",
+                disk.dir.display()
+            ))
+        };
+        self.working().iter().filter_map(describe).collect()
     }
 
     /// See [`ChunkStore::quarantined_count`].

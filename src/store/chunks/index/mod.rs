@@ -133,6 +133,11 @@ impl Index {
         self.memory.lock().rows.clone()
     }
 
+    pub fn dead_bytes(&self) -> u64 {
+        let memory = self.memory.lock();
+        memory.rows.values().map(|row| row.dead_bytes).sum()
+    }
+
     pub fn row(&self, pack: u64) -> Option<PackRow> {
         self.memory.lock().rows.get(&pack).copied()
     }

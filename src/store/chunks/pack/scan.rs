@@ -15,6 +15,8 @@ use std::sync::Arc;
 const SEARCH_BYTES: u64 = 256 << 10;
 /// Read size for searching a window that cannot be read at once.
 const PAGE_BYTES: u64 = 4_096;
+/// Bytes that a scan in runs reads at once. A seek adds about a fifth to their time on a hard disk.
+pub(crate) const RUN_BYTES: u64 = 8 << 20;
 
 pub(crate) enum Step {
     /// A record with an intact header (and intact data, if the scan verifies data).
@@ -42,6 +44,16 @@ pub(crate) struct Scan {
     /// True if the last read succeeded. After a read has exhausted its retries, later reads get one
     /// attempt each, so that a largely unreadable disk does not take hours.
     readable: bool,
+    /// `None` unless the scan reads in runs.
+    run: Option<Run>,
+}
+
+/// The last long read of a scan.
+#[derive(Default)]
+struct Run {
+    range: Range<u64>,
+    /// Empty if the read has failed.
+    bytes: Bytes,
 }
 
 enum Probe {
@@ -70,7 +82,20 @@ impl Scan {
             verify,
             len_max,
             readable: true,
+            run: None,
         }
+    }
+
+    /// Makes the scan read long runs, past the page cache. For a caller that reads most records.
+    pub fn in_runs(mut self) -> Self {
+        self.run = Some(Run::default());
+        self
+    }
+
+    /// Returns the unverified bytes of the record that the scan has just found, for `record::decode`.
+    pub async fn read_record(&mut self, header: &RecordHeader) -> io::Result<Bytes> {
+        let len = header.data_range().end - header.offset;
+        self.read(header.offset, len as usize).await
     }
 
     /// Returns the next record or corrupt extent, or `None` at the end.
@@ -155,14 +180,32 @@ impl Scan {
     }
 
     async fn has_intact_data(&mut self, header: &RecordHeader) -> io::Result<bool> {
-        let len = header.data_range().end - header.offset;
-        let bytes = self.read(header.offset, len as usize).await?;
+        let bytes = self.read_record(header).await?;
         let decoded = record::decode(&self.env, *header, bytes).await;
         // A torn write may have lost only the outboard.
         Ok(decoded.is_ok_and(|record| !record.outboard_corrupt))
     }
 
+    /// Returns a range from the last run, or from a new one. `None`: it must be read alone, so that
+    /// a bad sector costs only its own record.
+    async fn read_from_run(&mut self, range: Range<u64>) -> Option<Bytes> {
+        let run = self.run.as_mut()?;
+        if range.end > run.range.end {
+            let start = range.start - range.start % PAGE_BYTES;
+            let end = self.end.min(start + RUN_BYTES).max(range.end);
+            let read = self.file.read_once(start, (end - start) as usize).await;
+            run.bytes = read.unwrap_or_default();
+            run.range = start..end;
+        }
+        let from = range.start.checked_sub(run.range.start)? as usize;
+        let to = (range.end - run.range.start) as usize;
+        (to <= run.bytes.len()).then(|| run.bytes.slice(from..to))
+    }
+
     async fn read(&mut self, at: u64, len: usize) -> io::Result<Bytes> {
+        if let Some(bytes) = self.read_from_run(at..at + len as u64).await {
+            return Ok(bytes);
+        }
         let read = if self.readable {
             read_with_retries(self.file.as_ref(), at, len).await
         } else {

@@ -1,6 +1,7 @@
 //! Tests of the chunk store on a simulated disk. The fixture can be reopened, killed and powered
 //! off, and uses sizes so small that every byte can be corrupted in turn.
 
+mod compaction;
 mod compression;
 mod corruption;
 mod crash;
