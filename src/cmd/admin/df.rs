@@ -145,13 +145,18 @@ fn content_rows(df: &DfJson) -> [(&'static str, Option<u64>, &'static str); 8] {
     ]
 }
 
-fn disk_rows(df: &DfJson) -> [(&'static str, Option<u64>, &'static str); 5] {
-    let known = [df.raw_chunks, df.metadata, df.raw_available];
+fn disk_rows(df: &DfJson) -> [(&'static str, Option<u64>, &'static str); 6] {
+    let known = [df.raw_chunks, df.raw_dead, df.metadata, df.raw_available];
     let known: Option<u64> = known.into_iter().sum();
     let other = (df.raw_total.zip(known)).map(|(all, known)| all.saturating_sub(known));
     [
         ("all disks", df.raw_total, ""),
         ("  chunks", df.raw_chunks, "with all their copies"),
+        (
+            "  dead bytes",
+            df.raw_dead,
+            "garbage in packs, until they are compacted",
+        ),
         (
             "  metadata",
             df.metadata,

@@ -73,6 +73,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         trash: df.trash,
         released: content.map(|it| it.released),
         unreferenced: content.and_then(|it| it.unreferenced),
+        dead: df.raw_dead.map(|raw| raw / u64::from(df.copies.max(1))),
         uploads: df.uploads,
         counted_ms_ago: df.counted_ms_ago,
     };
@@ -122,6 +123,11 @@ fn write_text(out: &mut dyn Write, gc: &GcJson, now: bool) -> io::Result<()> {
         ("trash", gc.trash, "can still be undeleted"),
         ("released", gc.released, released),
         ("unreferenced", gc.unreferenced, unreferenced),
+        (
+            "dead bytes",
+            gc.dead,
+            "deleted; freed when their packs are compacted",
+        ),
         ("uploads", gc.uploads, "unfinished; see `dfs upload ls`"),
     ];
     waiting.retain(|(_, bytes, _)| *bytes != Some(0));

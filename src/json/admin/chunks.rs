@@ -95,6 +95,8 @@ pub struct GcJson {
     pub released: Option<u64>,
     /// The garbage that waits for a GC cycle.
     pub unreferenced: Option<u64>,
+    /// The garbage that is deleted, and waits for the compaction of its packs.
+    pub dead: Option<u64>,
     pub uploads: Option<u64>,
     pub counted_ms_ago: Option<u64>,
 }

@@ -33,7 +33,8 @@ pub struct DfJson {
     pub uploads: Option<u64>,
     /// What only snapshots need.
     pub snapshots: Option<u64>,
-    /// What nothing needs, and garbage collection has not deleted yet.
+    /// What nothing needs, and garbage collection has not deleted yet. It includes `raw_dead`,
+    /// divided by `copies`.
     pub garbage: Option<u64>,
     /// The sum of `live`, `versions`, `trash`, `uploads`, `snapshots` and `garbage`.
     pub stored: Option<u64>,
@@ -47,6 +48,8 @@ pub struct DfJson {
     pub raw_available: Option<u64>,
     /// All replicas and fragments of all chunks, after compression.
     pub raw_chunks: Option<u64>,
+    /// Deleted chunks that use space in packs until those are compacted.
+    pub raw_dead: Option<u64>,
     /// The databases and logs of all nodes.
     pub metadata: Option<u64>,
     /// The age of the count behind `live` to `dedup_saved`, `raw_chunks` and `metadata`.
@@ -89,7 +92,10 @@ impl DfJson {
         let figure = |of: fn(&Content) -> u64| content.map(of);
         let of_count = count.iter().flat_map(|count| &count.problems);
         let snapshots = count.map_or(0, |count| count.snapshot_bytes);
-        let stored = content.and_then(Content::stored);
+        let raw_dead = count.and_then(|count| Some(count.disks?.dead));
+        let dead = raw_dead.unwrap_or(0) / u64::from(report.copies.max(1));
+        let with_dead = |bytes: u64| bytes.saturating_add(dead);
+        let stored = content.and_then(Content::stored).map(with_dead);
         let mut df = DfJson {
             capacity: report.usable.map(|it| it.total),
             available: report.usable.map(|it| it.available),
@@ -99,13 +105,14 @@ impl DfJson {
             trash: figure(|it| it.trash),
             uploads: figure(|it| it.uploads),
             snapshots: content.map(|_| snapshots),
-            garbage: content.and_then(Content::garbage),
+            garbage: content.and_then(Content::garbage).map(with_dead),
             stored: stored.map(|bytes| bytes.saturating_add(snapshots)),
             inline: figure(|it| it.inline),
             dedup_saved: figure(|it| it.dedup_saved),
             raw_total: report.raw.map(|it| it.total),
             raw_available: report.raw.map(|it| it.available),
             raw_chunks: count.and_then(|count| Some(count.disks?.chunks)),
+            raw_dead,
             metadata: count.and_then(|count| Some(count.disks?.metadata)),
             counted_ms_ago: count.map(|count| count.age_ms),
             counting: report.is_counting,
@@ -149,4 +156,37 @@ pub struct DuJson<'a> {
     /// Number of files and directories in the subtree; 0 for a file.
     pub entries: u64,
     pub bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_proto::space::{DiskUse, SpaceCount};
+
+    #[test]
+    fn dead_bytes_are_garbage_and_the_parts_still_add_up() {
+        let content = Content {
+            live: 100,
+            released: 5,
+            unreferenced: Some(7),
+            ..Content::default()
+        };
+        let disks = DiskUse {
+            dead: 90,
+            ..DiskUse::default()
+        };
+        let df = DfJson::new(&SpaceReport {
+            copies: 3,
+            count: Some(SpaceCount {
+                content: Some(content),
+                disks: Some(disks),
+                ..SpaceCount::default()
+            }),
+            ..SpaceReport::default()
+        });
+        assert_eq!(
+            [df.raw_dead, df.garbage, df.stored],
+            [90, 42, 142].map(Some)
+        );
+    }
 }

@@ -166,6 +166,8 @@ impl Content {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskUse {
     pub chunks: u64,
+    /// Deleted chunks in packs that are not compacted yet.
+    pub dead: u64,
     /// The metadata database, the chunk indexes and the log.
     pub metadata: u64,
 }

@@ -195,7 +195,7 @@ def test_a_read_only_administrator_is_offered_no_change(cluster, open_console):
 
 def test_the_bar_of_space_is_drawn_against_the_capacity(cluster, open_console):
     space = cluster.api("GET", "/v1/df").json()
-    space |= dict.fromkeys(["versions", "uploads", "snapshots", "garbage", "inline"], 0)
+    space |= dict.fromkeys(["versions", "uploads", "snapshots", "garbage", "inline", "raw_dead"], 0)
     # Compression halves the content.
     space |= {"live": 400, "trash": 200, "stored": 600, "raw_chunks": 900, "copies": 3}
     space |= {"capacity": 1000, "available": 650}

@@ -100,6 +100,7 @@ impl Repair {
         let log: u64 = storage.wal().segments().iter().map(|it| it.bytes).sum();
         Ok(DiskUse {
             chunks: storage.chunk_store().totals().1,
+            dead: storage.chunk_store().dead_bytes(),
             metadata: databases + log,
         })
     }

@@ -41,6 +41,7 @@ impl Repair {
             match (listed, &mut count.disks) {
                 (Ok(node), Some(all)) => {
                     all.chunks = all.chunks.saturating_add(node.chunks);
+                    all.dead = all.dead.saturating_add(node.dead);
                     all.metadata = all.metadata.saturating_add(node.metadata);
                 }
                 (Ok(_), None) => {}

@@ -44,6 +44,13 @@ fn register_disks(registry: &mut Registry, storage: &Storage) {
     let help = "Disk space that compression saves on this node";
     registry.gauge("dfs_compression_saved_bytes", help, stored.saved_bytes());
 
+    let help = "Bytes of live chunks that the compaction of packs has rewritten";
+    registry.counter(
+        "dfs_compaction_rewritten_bytes",
+        help,
+        store.rewritten_bytes(),
+    );
+
     let mut gauge = |name, help, value| registry.gauge(name, help, value);
     let help = "Chunk disks of this node that have failed or are missing";
     gauge("dfs_disks_failed", help, store.failed_count());
@@ -53,6 +60,8 @@ fn register_disks(registry: &mut Registry, storage: &Storage) {
     let (chunks, bytes) = store.totals();
     gauge("dfs_chunks", "Chunks stored on this node", chunks);
     gauge("dfs_chunk_bytes", "Size of the chunks on this node", bytes);
+    let help = "Size of the deleted chunks in this node's packs, which compaction frees";
+    gauge("dfs_pack_dead_bytes", help, store.dead_bytes());
     let help = "Chunks on this node that are corrupt and not rewritten yet";
     gauge("dfs_chunks_corrupt", help, store.quarantined_count());
     let help = "Metadata in memtables that awaits the next flush";

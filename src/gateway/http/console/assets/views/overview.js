@@ -82,7 +82,8 @@ const OTHER_COLOUR = "var(--edge)";
  */
 function sharesOf(space) {
   const used = Math.max(0, space.capacity - space.available);
-  const content = space.stored ? Math.min(used, space.raw_chunks / space.copies + space.inline) : 0;
+  const raw = space.raw_chunks + space.raw_dead;
+  const content = space.stored ? Math.min(used, raw / space.copies + space.inline) : 0;
   const parts = USES.map(([name, , colour]) => [(content * space[name]) / space.stored, colour]);
   const other = used - content;
   return { used, other, parts: [...parts, [other, OTHER_COLOUR]].filter(([size]) => size > 0) };
