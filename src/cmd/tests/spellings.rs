@@ -34,7 +34,9 @@ fn no_verb_or_flag_is_named_with_a_synonym() {
             );
         }
         for long in verb.get_arguments().filter_map(|arg| arg.get_long()) {
-            if long == "force" && FORCED.contains(&name.as_str()) {
+            // A node is replaced, and no file.
+            let replaces_node = long == "replace" && name == "serve";
+            if replaces_node || long == "force" && FORCED.contains(&name.as_str()) {
                 continue;
             }
             for (regular, synonyms) in FLAGS {

@@ -32,7 +32,7 @@ dfs serve --data /var/lib/dfs
 dfs serve --data /var/lib/dfs --join 10.0.0.1:7440 --token \"$TOKEN\"
 
 # Replace the dead node 3, and keep the chunks on its disk
-dfs serve --join 10.0.0.1:7440 --token \"$TOKEN\" --replace 3 --chunks /mnt/disk1/dfs
+dfs serve --join 10.0.0.1:7440 --token \"$TOKEN\" --replace 3 --chunks /mnt/d1
 
 # Start three nodes that share DFS_JOIN_SECRET; only one has --founder
 dfs serve --data /var/lib/dfs --join dfs1,dfs2,dfs3 --founder

@@ -100,7 +100,7 @@ async fn an_id_that_the_chunk_cannot_have_is_rejected() {
     let three = Redundancy { data: 1, parity: 2 };
     for (redundancy, index, len) in [
         (CODE, 4, CODED_BYTES),
-        (CODE, 0, 16 * GROUP - 1),
+        (CODE, 0, 2 * GROUP - 1),
         (TWO_REPLICAS, 1, 9),
         (three, 0, 9),
     ] {
