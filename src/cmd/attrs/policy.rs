@@ -33,7 +33,7 @@ dfs policy set /docs --keep-versions 50 --keep-for 90d
 # Store new files in 1.5 times their size on six nodes, and compress them
 dfs policy set /archive --ec 4+2 --compress
 
-# Replicate new files, and erasure code those that were not modified for 30 days
+# Replicate new files, and erasure code those not modified for 30 days
 dfs policy set /data --ec 4+2 --after 30d
 
 # Keep every version, also of removed files

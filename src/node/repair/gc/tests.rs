@@ -402,7 +402,7 @@ async fn an_aborted_upload_leaves_no_chunks() {
 async fn a_failed_deletion_releases_no_other_delete_lock() {
     let fixture = Fixture::new(4).await;
     // Too large for a pack.
-    let large = Bytes::from(vec![1; 2 << 20]);
+    let large = Bytes::from(vec![1; 5 << 20]);
     let small = bytes_of(3);
     for bytes in [&large, &small] {
         fixture.put_chunk(bytes).await;

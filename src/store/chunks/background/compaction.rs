@@ -85,8 +85,10 @@ async fn compact_due(core: &Core) -> Result<u64> {
 async fn conditions(core: &Core, is_requested: bool) -> Result<Conditions> {
     let dir = core.packs.dir();
     let space = core.env.disk.space(dir).await;
+    let space = space.map_err(|e| Error::io("measure the free space of", dir, &e))?;
     Ok(Conditions {
-        space: space.map_err(|e| Error::io("measure the free space of", dir, &e))?,
+        total_bytes: space.total,
+        available_bytes: space.available,
         is_requested,
         active_pack: core.active_pack.lock().as_ref().map(|active| active.pack),
     })

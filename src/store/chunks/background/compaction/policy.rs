@@ -7,7 +7,6 @@ use crate::chunks::index::rows::PackRow;
 use crate::chunks::layout::data_start;
 use crate::reserve::LOW_SPACE_BYTES;
 use dfs_core::limits::MIB;
-use dfs_env::Space;
 use std::collections::BTreeMap;
 
 /// The dead share at which a disk with free space compacts a pack: one byte is copied for each freed.
@@ -23,7 +22,9 @@ const ACTIVE_DEAD_BYTES_MIN: u64 = 4 * MIB;
 /// What a disk's packs are compared with.
 #[derive(Clone, Copy)]
 pub(super) struct Conditions {
-    pub space: Space,
+    /// The size of the file system, and what is free there.
+    pub total_bytes: u64,
+    pub available_bytes: u64,
     /// The operator has asked for the space.
     pub is_requested: bool,
     pub active_pack: Option<u64>,
@@ -52,7 +53,7 @@ pub(super) fn choose(candidates: &BTreeMap<u64, PackRow>, conditions: Conditions
         dead_percent(row) >= threshold && !is_spared
     };
     let due = candidates.iter().filter(|(pack, row)| is_due(**pack, row));
-    let fits = |(_, row): &(&u64, &PackRow)| needed_bytes(row) <= conditions.space.available;
+    let fits = |(_, row): &(&u64, &PackRow)| needed_bytes(row) <= conditions.available_bytes;
     let best = (due.clone().filter(fits)).min_by_key(|(_, row)| 100 - dead_percent(row));
     if let Some((pack, _)) = best {
         return Choice::Pack(*pack);
@@ -65,8 +66,8 @@ impl Conditions {
     /// Returns twice the free share of the disk, within the bounds. A data directory is full at
     /// `LOW_SPACE_BYTES`, and a chunk disk at less.
     fn dead_percent_min(self) -> u64 {
-        let free = self.space.available.saturating_sub(LOW_SPACE_BYTES);
-        let percent = free / (self.space.total / 200).max(1);
+        let free = self.available_bytes.saturating_sub(LOW_SPACE_BYTES);
+        let percent = free / (self.total_bytes / 200).max(1);
         let percent_max = if self.is_requested {
             DEAD_PERCENT_REQUESTED
         } else {
@@ -116,10 +117,9 @@ mod tests {
         let mut rows = BTreeMap::from_iter((0..).zip(dead.iter().map(row)));
         rows.retain(|_, row| is_candidate(row));
         let conditions = Conditions {
-            space: Space {
-                total: TOTAL,
-                available,
-            },
+            total_bytes: TOTAL,
+            available_bytes: available,
+
             is_requested,
             active_pack: Some(dead.len() as u64 - 1),
         };
