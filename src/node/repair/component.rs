@@ -1,9 +1,10 @@
-//! The `Repair` component, and the state of its scrub and garbage collection tasks.
+//! The `Repair` component, and the state of its garbage collection.
 
 use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
 use crate::local::Local;
 use crate::repair::progress::BackfillProgress;
+use crate::repair::scrub_jobs::Scrub;
 use crate::repair::shared_pages::SharedPages;
 use crate::repair::stall::GcFailures;
 use crate::replica::manager::Replicas;
@@ -202,23 +203,4 @@ pub(super) struct FinishedCount {
     pub count: SpaceCount,
     pub started: Duration,
     pub took: Duration,
-}
-
-/// Progress of the current or last scrub.
-#[derive(Clone, Copy, Default)]
-pub(super) struct ScrubProgress {
-    pub verified: u64,
-    pub corrupt: u64,
-    pub running: bool,
-    /// The chunk that the current run has verified last.
-    pub position: Option<ChunkHash>,
-}
-
-/// The scrubber's state on one node.
-#[derive(Default)]
-pub(super) struct Scrub {
-    pub progress: Mutex<ScrubProgress>,
-    pub requests: RunRequests,
-    /// Held while the checkpoint is written.
-    pub saving: tokio::sync::Mutex<()>,
 }

@@ -9,7 +9,7 @@
 //! - `references`: the shard leader's side of backfill and garbage collection; `shared_pages` keeps
 //!   its scans for other nodes.
 //! - `space`: counts what uses the space of the cluster.
-//! - `scrub`: verifies all stored chunks and records.
+//! - `scrub`: verifies all stored chunks and records; `scrub_jobs` has its schedule.
 //! - `records`, `log`: repair a replica's corrupt records and its corrupt log.
 
 mod all_shards;
@@ -23,6 +23,7 @@ mod progress;
 pub(crate) mod records;
 mod references;
 pub(crate) mod scrub;
+mod scrub_jobs;
 mod shared_pages;
 pub(crate) mod space;
 mod stall;

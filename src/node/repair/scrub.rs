@@ -1,135 +1,65 @@
-//! The scrubber: slowly verifies every stored chunk and record, so that corruption is found while
+//! The scrub: slowly verifies every stored chunk and record, so that corruption is found while
 //! other copies exist. A corrupt chunk is taken out of use at once and fetched again. A replica
 //! with corrupt records is repaired or replaced.
 //!
-//! A run over many chunks takes weeks, so record checks are interleaved with it.
-//!
-//! The scan position and the uptime since the last run are persisted in the data directory, so a
-//! run survives restarts. So does a request for a run.
-//!
-//! A request preempts a scheduled run. During a requested run it adds another one, because
-//! frequent requests must not keep the scrubber from reaching the last chunks.
+//! The worker keeps the time, and starts a task for each run that is due (`scrub_jobs`). So all disks are
+//! read at once, and none waits for another. Runs and requests survive restarts.
 
 use crate::repair::component::Repair;
+use crate::repair::scrub_jobs::{Job, JobState};
 use dfs_core::error::{Code, Result};
-use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkHash, FragmentId, FragmentLayout};
 use dfs_env::worker::{Errors, Progress, RunRequests, Worker};
 use dfs_proto::ScrubInfo;
-use dfs_store::chunks;
-use dfs_store::scrub_checkpoint::{self, ScrubCheckpoint};
+use dfs_store::chunks::{DiskScrub, ScrubDisk, ScrubStep};
+use dfs_store::scrub_checkpoint::{self, ScrubCheckpoints, ScrubTarget};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval between the starts of two runs, and the longest that a run takes. Only uptime counts.
-const SCRUB_INTERVAL: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// Interval between record checks. Records are also checked at the end of each run.
-const RECORD_CHECK_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3_600);
-/// Interval between checks for whether a run is due.
+/// Interval between checks for whether a run is due, and between estimates of what it has left.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between checkpoints. A restart loses at most this much progress.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(600);
 /// Delay before a failed run resumes.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
-/// Read rate of a scheduled run, raised if the run would not finish in time. A requested run has no
-/// rate limit, but pauses after each chunk for as long as that chunk took.
-const BYTES_PER_SECOND: u64 = 8 * MIB;
-/// Chunks listed per page.
-const PAGE_CHUNKS: usize = 1_024;
 
-/// The scrubber's progress, and when it was last persisted.
-#[derive(Default)]
-struct Checkpoint {
-    state: ScrubCheckpoint,
-    /// Uptime is accounted for up to this time.
-    accounted_until: Duration,
-    /// Time of the last write to disk.
-    written_at: Duration,
-    /// The value of `since_ms` at which the next record check is due.
-    records_at_ms: u64,
+/// The records, or a working disk, with its job.
+struct Assignment {
+    target: ScrubTarget,
+    job: Arc<Job>,
+    disk: Option<ScrubDisk>,
 }
 
-impl Checkpoint {
-    async fn open(repair: &Repair) -> Checkpoint {
-        let state = repair.read_scrub_checkpoint().await;
-        let now = repair.env.clock.now();
-        Checkpoint {
-            state,
-            accounted_until: now,
-            written_at: now,
-            records_at_ms: next_record_check_ms(state.since_ms),
-        }
-    }
+/// Scrubs the chunks and records. It is busy while any of its tasks runs.
+#[derive(Default)]
+pub(crate) struct ScrubWorker {
+    /// Uptime is accounted for up to this time.
+    accounted_until: Duration,
+    saved_at: Duration,
+}
 
-    /// Adds the elapsed uptime, and writes a checkpoint if one is due.
-    async fn tick(&mut self, repair: &Repair) {
+impl ScrubWorker {
+    /// Adds the elapsed uptime, starts the runs that are due, and saves the checkpoints if that is due.
+    async fn tick(&mut self, repair: &Arc<Repair>, errors: &Errors) {
         let now = repair.env.clock.now();
         let ran = now.saturating_sub(self.accounted_until).as_millis();
         let ran = u64::try_from(ran).unwrap_or(u64::MAX);
-        self.state.since_ms = self.state.since_ms.saturating_add(ran);
         self.accounted_until = now;
-        if now.saturating_sub(self.written_at) >= CHECKPOINT_INTERVAL {
-            self.write(repair).await;
+        for job in repair.scrub.jobs.lock().values() {
+            job.state.lock().add_uptime(ran);
+        }
+        for assignment in repair.scrub_assignments() {
+            assignment.report();
+            if assignment.job.claim(assignment.target, now) {
+                let task = repair.clone().run_scrub(assignment, errors.clone());
+                repair.env.spawn.spawn("scrub run", Box::pin(task));
+            }
+        }
+        if now.saturating_sub(self.saved_at) >= CHECKPOINT_INTERVAL {
+            self.saved_at = now;
+            repair.save_scrub_checkpoints().await;
         }
     }
-
-    async fn write(&mut self, repair: &Repair) {
-        self.written_at = repair.env.clock.now();
-        let _saving = repair.scrub.saving.lock().await;
-        let state = if repair.scrub.requests.needs_run() {
-            before_requested_run(self.state)
-        } else {
-            self.state
-        };
-        repair.write_scrub_checkpoint(state).await;
-    }
-
-    fn is_due(&self) -> bool {
-        self.state.is_requested
-            || self.state.next_chunk.is_some()
-            || Duration::from_millis(self.state.since_ms) >= SCRUB_INTERVAL
-    }
-
-    /// Marks the run as complete. The duration of a scheduled run counts towards the next interval.
-    fn finish_run(&mut self) {
-        let since = Duration::from_millis(self.state.since_ms).saturating_sub(SCRUB_INTERVAL);
-        self.state = ScrubCheckpoint {
-            since_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX),
-            next_chunk: None,
-            is_requested: false,
-        };
-        self.records_at_ms = next_record_check_ms(self.state.since_ms);
-    }
-}
-
-/// Returns the state in which a requested run begins. It covers all chunks.
-fn before_requested_run(state: ScrubCheckpoint) -> ScrubCheckpoint {
-    ScrubCheckpoint {
-        next_chunk: None,
-        is_requested: true,
-        ..state
-    }
-}
-
-/// Returns the first due time of a record check after this many milliseconds.
-fn next_record_check_ms(since_ms: u64) -> u64 {
-    let every = RECORD_CHECK_INTERVAL.as_secs() * 1_000;
-    (since_ms / every + 1).saturating_mul(every)
-}
-
-/// Returns the rate, in bytes per second, at which a run over this many bytes ends within one
-/// interval.
-fn rate(stored: u64) -> u64 {
-    BYTES_PER_SECOND.max(stored / SCRUB_INTERVAL.as_secs())
-}
-
-/// Scrubs the chunks and records. On a new data directory, the first scheduled run starts after a
-/// full interval.
-#[derive(Default)]
-pub(crate) struct ScrubWorker {
-    checkpoint: Checkpoint,
-    /// A failed run does not resume before this time.
-    not_before: Duration,
 }
 
 impl Worker for ScrubWorker {
@@ -138,208 +68,220 @@ impl Worker for ScrubWorker {
     const WORKS_FIRST: bool = true;
 
     async fn start(&mut self, repair: &Arc<Repair>) {
-        self.checkpoint = Checkpoint::open(repair).await;
+        repair.load_scrub_checkpoints().await;
+        self.accounted_until = repair.env.clock.now();
+        self.saved_at = self.accounted_until;
     }
 
     async fn wait(&mut self, repair: &Arc<Repair>) {
-        let requested = repair.scrub.requests.wait_until(RunRequests::needs_run);
-        let _ = tokio::time::timeout(POLL_INTERVAL, requested).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, repair.scrub.changed.notified()).await;
     }
 
     async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
-        let scrub = &repair.scrub;
-        self.checkpoint.tick(repair).await;
-        repair.scrub_records_if_due(&mut self.checkpoint).await;
-        if scrub.requests.needs_run() {
-            scrub.requests.start_run();
-            self.checkpoint.state = before_requested_run(self.checkpoint.state);
-        } else if repair.env.clock.now() < self.not_before || !self.checkpoint.is_due() {
-            return;
+        self.tick(repair, errors).await;
+        while (repair.scrub.present().iter()).any(|job| job.state.lock().has_task) {
+            self.wait(repair).await;
+            self.tick(repair, errors).await;
         }
-        {
-            let mut progress = scrub.progress.lock();
-            progress.running = true;
-            if self.checkpoint.state.next_chunk.is_none() {
-                progress.verified = 0;
-                progress.corrupt = 0;
-            }
-        }
-        match repair.scrub_all(&mut self.checkpoint).await {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) => {
-                tracing::warn!(%error, "scrub failed; resuming later");
-                errors.record(&error);
-                self.not_before = repair.env.clock.now() + RETRY_DELAY;
-                return;
-            }
-        }
-        self.checkpoint.finish_run();
-        self.checkpoint.write(repair).await;
-        scrub.requests.finish_run();
-        let mut progress = scrub.progress.lock();
-        progress.running = false;
-        progress.position = None;
-        tracing::info!(
-            verified = progress.verified,
-            corrupt = progress.corrupt,
-            "scrub ended"
-        );
     }
 
-    /// Follows the position among the hashes, which unlike the counters survives a restart.
+    /// Counts the bytes of the disks that have an unfinished run.
     fn progress(repair: &Repair) -> Option<Progress> {
-        let position = repair.scrub.progress.lock().position?;
-        Some(Progress {
-            done: position.0[0].into(),
-            total: u8::MAX.into(),
-        })
+        let mut progress = None;
+        for job in repair.scrub.present() {
+            let state = job.state.lock();
+            let run = state.checkpoint.run.as_ref();
+            if let Some(run) = run.filter(|run| run.position.is_some()) {
+                let sum = progress.get_or_insert(Progress { done: 0, total: 0 });
+                sum.done += run.read_bytes;
+                sum.total += run.read_bytes + state.remaining_bytes;
+            }
+        }
+        progress
+    }
+}
+
+impl Assignment {
+    /// Updates what operators see of the disk.
+    fn report(&self) {
+        if let Some(disk) = &self.disk {
+            let state = self.job.state.lock();
+            disk.report(state.checkpoint.completed, state.is_overdue());
+        }
     }
 }
 
 impl Repair {
-    /// Has this node verify all that it stores, in a run that begins after this call.
+    /// Has this node verify all that it stores, in runs that begin after this call.
     pub(crate) async fn request_scrub(&self) {
-        let _saving = self.scrub.saving.lock().await;
-        self.scrub.requests.request();
-        let saved = self.read_scrub_checkpoint().await;
-        self.write_scrub_checkpoint(before_requested_run(saved))
-            .await;
-    }
-
-    /// Returns the local scrub progress. A scrub counts as running until it is complete, also while
-    /// it waits to begin or to resume after a failure.
-    pub(crate) fn local_scrub_status(&self) -> ScrubInfo {
-        let progress = self.scrub.progress.lock();
-        ScrubInfo {
-            node: self.local.id,
-            verified: progress.verified,
-            chunks: self.storage.chunk_store().totals().0,
-            corrupt: progress.corrupt,
-            running: progress.running || self.scrub.requests.is_pending(),
+        self.load_scrub_checkpoints().await;
+        // A disk that was just added has no job yet.
+        self.scrub_assignments();
+        for job in self.scrub.jobs.lock().values() {
+            job.requests.request();
         }
+        self.scrub.changed.notify_one();
+        self.save_scrub_checkpoints().await;
     }
 
-    async fn read_scrub_checkpoint(&self) -> ScrubCheckpoint {
-        let saved = scrub_checkpoint::read(&*self.env.disk, &self.local.data).await;
-        saved.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot read the scrub checkpoint; starting over");
-            ScrubCheckpoint::default()
-        })
+    /// Returns the scrub progress of all working disks together. A scrub counts as running until it is
+    /// complete, also while it waits to begin or to resume after a failure.
+    pub(crate) fn local_scrub_status(&self) -> ScrubInfo {
+        let mut info = ScrubInfo {
+            node: self.local.id,
+            verified: 0,
+            chunks: self.storage.chunk_store().totals().0,
+            corrupt: 0,
+            running: false,
+        };
+        for job in self.scrub.present() {
+            info.running |= job.is_running();
+            let state = job.state.lock();
+            info.verified += state.checkpoint.verified;
+            info.corrupt += state.checkpoint.corrupt;
+        }
+        info
+    }
+
+    /// Returns what can be scrubbed now. Creates the jobs of new disks, and drops those of former ones.
+    fn scrub_assignments(&self) -> Vec<Assignment> {
+        let store = self.storage.chunk_store();
+        let mut targets = BTreeMap::from([(ScrubTarget::Records, None)]);
+        for disk in store.scrub_disks() {
+            targets.insert(disk.target(), Some(disk));
+        }
+        // A failed disk may return, and its id may be unknown.
+        let keeps_all = store.failed_count() > 0;
+        let mut jobs = self.scrub.jobs.lock();
+        jobs.retain(|target, job| {
+            job.state.lock().is_present = targets.contains_key(target);
+            keeps_all || targets.contains_key(target)
+        });
+        let mut assignments = Vec::new();
+        for (target, disk) in targets {
+            let job = jobs.entry(target).or_default().clone();
+            job.state.lock().is_present = true;
+            assignments.push(Assignment { target, job, disk });
+        }
+        assignments
+    }
+
+    /// Reads the checkpoints, unless that has been done.
+    async fn load_scrub_checkpoints(&self) {
+        let mut is_loaded = self.scrub.is_loaded.lock().await;
+        if *is_loaded {
+            return;
+        }
+        match scrub_checkpoint::read(&*self.env.disk, &self.local.data).await {
+            Ok(saved) => {
+                let mut jobs = self.scrub.jobs.lock();
+                for (target, checkpoint) in saved {
+                    jobs.entry(target).or_default().state.lock().checkpoint = checkpoint;
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the scrub checkpoints; starting a scrub");
+                for assignment in self.scrub_assignments() {
+                    assignment.job.state.lock().make_due();
+                }
+            }
+        }
+        *is_loaded = true;
     }
 
     /// Only logs a failure, because a full or failing disk needs its scrub too.
-    async fn write_scrub_checkpoint(&self, state: ScrubCheckpoint) {
-        let written = scrub_checkpoint::write(&*self.env.disk, &self.local.data, state).await;
-        if let Err(error) = written {
-            tracing::warn!(%error, "cannot write the scrub checkpoint");
+    async fn save_scrub_checkpoints(&self) {
+        let _saving = self.scrub.is_loaded.lock().await;
+        let mut checkpoints = ScrubCheckpoints::new();
+        for (target, job) in self.scrub.jobs.lock().iter() {
+            checkpoints.insert(*target, job.to_save());
+        }
+        let disk = &*self.env.disk;
+        if let Err(error) = scrub_checkpoint::write(disk, &self.local.data, &checkpoints).await {
+            tracing::warn!(%error, "cannot write the scrub checkpoints");
         }
     }
 
-    /// Runs or resumes a scrub. Returns false if a requested run has preempted it.
-    async fn scrub_all(&self, checkpoint: &mut Checkpoint) -> Result<bool> {
-        let requested = checkpoint.state.is_requested;
-        let mut from = Some(checkpoint.state.next_chunk.unwrap_or(ChunkHash([0; 32])));
-        while let Some(start) = from {
-            let page = self
-                .storage
-                .chunk_store()
-                .list(start, None, PAGE_CHUNKS)
-                .await?;
-            let last = page.last().filter(|_| page.len() >= PAGE_CHUNKS);
-            from = last.and_then(|(fragment, _)| chunks::next_hash(fragment.chunk.hash));
-            for (fragment, len) in page {
-                checkpoint.state.next_chunk = Some(fragment.chunk.hash);
-                checkpoint.tick(self).await;
-                self.scrub_records_if_due(checkpoint).await;
-                self.scrub_chunk(fragment, len, requested).await?;
-                if !requested && self.scrub.requests.needs_run() {
-                    return Ok(false);
-                }
+    /// The task of a claimed job.
+    async fn run_scrub(self: Arc<Self>, assignment: Assignment, errors: Errors) {
+        let job = &assignment.job;
+        let disk = assignment.disk.as_ref();
+        let outcome = match disk {
+            Some(disk) => self.scrub_disk(job, disk).await,
+            None => self.scrub_records().await.map(|()| true),
+        };
+        match outcome {
+            Ok(true) => {
+                job.state.lock().finish_run(self.env.clock.wall());
+                assignment.report();
+                self.save_scrub_checkpoints().await;
+                job.requests.finish_run();
+            }
+            Ok(false) => {}
+            // The failure of a disk has its own report.
+            Err(_) if disk.is_some_and(|disk| !disk.is_working()) => {}
+            Err(error) => {
+                tracing::warn!(%error, "scrub failed; resuming later");
+                errors.record(&error);
+                job.state.lock().not_before = self.env.clock.now() + RETRY_DELAY;
             }
         }
-        self.scrub_records().await?;
+        job.state.lock().has_task = false;
+        self.scrub.changed.notify_one();
+    }
+
+    /// Runs or resumes the scrub of a disk. Returns false if a request has preempted it.
+    async fn scrub_disk(&self, job: &Job, disk: &ScrubDisk) -> Result<bool> {
+        let run = job.state.lock().checkpoint.run.clone().unwrap_or_default();
+        let mut scrub = disk.scrub(run.position)?;
+        let mut estimate_at = Duration::ZERO;
+        loop {
+            let began = self.env.clock.now();
+            if began >= estimate_at {
+                estimate_at = began + POLL_INTERVAL;
+                let remaining_bytes = scrub.remaining_bytes();
+                job.state.lock().remaining_bytes = remaining_bytes;
+            }
+            let Some(step) = scrub.step().await? else {
+                break;
+            };
+            self.record_scrub_step(&mut job.state.lock(), &scrub, &step);
+            let due = began + job.state.lock().time_for(step.read_bytes);
+            let pause = due.saturating_sub(self.env.clock.now());
+            // The only place at which the scrub of a disk yields to clients.
+            let pause = pause.max(self.throttle.pause_since(began));
+            let is_preempted = |it: &RunRequests| !run.is_requested && it.needs_run();
+            let preempted = job.requests.wait_until(is_preempted);
+            if tokio::time::timeout(pause, preempted).await.is_ok() {
+                return Ok(false);
+            }
+        }
+        let done = job.state.lock().checkpoint.clone();
+        let disk = disk.dir().display();
+        tracing::info!(%disk, verified = done.verified, corrupt = done.corrupt, "scrub ended");
         Ok(true)
     }
 
-    async fn scrub_records_if_due(&self, checkpoint: &mut Checkpoint) {
-        if checkpoint.state.since_ms < checkpoint.records_at_ms {
-            return;
+    /// Counts a step, and has its corrupt chunks repaired.
+    fn record_scrub_step(&self, state: &mut JobState, scrub: &DiskScrub, step: &ScrubStep) {
+        state.remaining_bytes = state.remaining_bytes.saturating_sub(step.read_bytes);
+        let checkpoint = &mut state.checkpoint;
+        checkpoint.verified += step.chunks;
+        checkpoint.corrupt += step.bad.len() as u64;
+        if let Some(run) = &mut checkpoint.run {
+            run.read_bytes += step.read_bytes;
+            run.position = Some(scrub.position().clone());
         }
-        checkpoint.records_at_ms = next_record_check_ms(checkpoint.state.since_ms);
-        if let Err(error) = self.scrub_records().await {
-            tracing::warn!(%error, "cannot check all records; retrying in a week");
-        }
-    }
-
-    async fn scrub_chunk(
-        &self,
-        fragment: FragmentId,
-        chunk_len: u64,
-        requested: bool,
-    ) -> Result<()> {
-        let began = self.env.clock.now();
-        let verified = self.storage.chunk_store().verify(fragment).await;
-        {
-            let mut progress = self.scrub.progress.lock();
-            progress.verified += 1;
-            progress.position = Some(fragment.chunk.hash);
-            self.totals().scrubbed.inc();
-            match verified {
-                Ok(_) => {}
-                // Removed since it was listed.
-                Err(error) if error.code == Code::NotFound => {}
-                Err(error) if error.code == Code::Corrupt => {
-                    progress.corrupt += 1;
-                    self.totals().corrupt.inc();
-                    tracing::error!(chunk = %fragment, %error, "scrub found a corrupt chunk");
-                    self.chunks.repair_queue().enqueue(fragment);
-                }
-                // The file cannot be opened. That needs an operator; continue with the other
-                // chunks.
-                Err(error) if error.code == Code::Unavailable => {
-                    progress.corrupt += 1;
-                    self.totals().corrupt.inc();
-                    tracing::error!(chunk = %fragment, %error, "scrub cannot read a chunk");
-                }
-                Err(error) => return Err(error),
+        self.totals().scrubbed.inc_by(step.chunks);
+        self.totals().corrupt.inc_by(step.bad.len() as u64);
+        for (fragment, error) in &step.bad {
+            if error.code == Code::Corrupt {
+                tracing::error!(chunk = %fragment, %error, "scrub found a corrupt chunk");
+                self.chunks.repair_queue().enqueue(*fragment);
+            } else {
+                // The file cannot be opened. That needs an operator.
+                tracing::error!(chunk = %fragment, %error, "scrub cannot read a chunk");
             }
         }
-        let mut pause = self.throttle.pause_since(began);
-        if !requested {
-            // A periodic scrub is also limited to the rate that finishes it in time.
-            let rate = rate(self.storage.chunk_store().totals().1);
-            let layout = FragmentLayout::new(fragment.chunk.redundancy, chunk_len as u32);
-            let len = u64::from(layout.fragment_len(fragment.index));
-            let due = began + Duration::from_micros(len.saturating_mul(1_000_000) / rate);
-            pause = pause.max(due.saturating_sub(self.env.clock.now()));
-        }
-        tokio::time::sleep(pause).await;
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_run_ends_within_one_interval_for_any_amount_of_data() {
-        assert_eq!(rate(0), BYTES_PER_SECOND);
-        for tebibytes in [1_u64, 20, 80, 1_000] {
-            let stored = tebibytes << 40;
-            let takes = stored / rate(stored);
-            assert!(
-                takes <= SCRUB_INTERVAL.as_secs() + 1,
-                "{tebibytes} TiB: {takes} s"
-            );
-        }
-    }
-
-    #[test]
-    fn record_checks_recur_during_a_long_run() {
-        let day = 24 * 3_600_000;
-        let at = [0, 6 * day, 7 * day, 29 * day, u64::MAX].map(next_record_check_ms);
-        assert_eq!(at, [7 * day, 7 * day, 14 * day, 35 * day, u64::MAX]);
     }
 }

@@ -158,6 +158,16 @@ impl Status {
                 checks.push(warning("disk_hung", &subject, what, hint));
             }
         }
+        for disk in self.storage.chunk_store().reports() {
+            if disk.is_scrub_overdue {
+                let dir = disk.dir.display();
+                let what =
+                    format!("{subject}: some chunks in {dir} have not been verified for 30 days");
+                let hint = "look for errors of `scrub` in `dfs status --workers` on that node, or \
+                            lower `scan_pause`";
+                checks.push(warning("scrub_overdue", &subject, what, hint));
+            }
+        }
         let wall_clock = &self.cluster.peers().wall_clock;
         if let Some(ahead_ms) = wall_clock.error_ms() {
             let amount = human_duration(Duration::from_millis(ahead_ms.unsigned_abs()));

@@ -113,6 +113,7 @@ pub use disks::{
     ChunkCheckReport, ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskChange, DiskLock,
     DiskMonitor, DiskOwner, DiskPlan, DiskReport, DiskWriter, MonitoredDisk, Stall,
 };
+pub use disks::{DiskScrub, ScrubDisk, ScrubStep};
 pub use hash::next_hash;
 pub use index::rows::ChunkUsage;
 pub use io::ReadPlan;

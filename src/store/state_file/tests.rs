@@ -3,13 +3,14 @@
 
 use crate::chunks::ChunkStore;
 use crate::incarnation;
-use crate::replace::replace;
 use crate::replica_list::{self, NewestReplica, ReplicaList};
-use crate::scrub_checkpoint::{self, ScrubCheckpoint};
+use crate::scrub_checkpoint::{
+    self, ScrubCheckpoint, ScrubCheckpoints, ScrubPosition, ScrubRun, ScrubTarget,
+};
 use crate::wal::Wal;
 use bytes::Bytes;
 use dfs_core::error::Code;
-use dfs_core::types::{ChunkHash, Compression, GroupId, ReplicaId};
+use dfs_core::types::{ChunkHash, Compression, GroupId, ReplicaId, WallTime};
 use dfs_env::sim::{self, SimDisk};
 use dfs_env::{Disk, Rng};
 use std::path::Path;
@@ -18,14 +19,10 @@ use std::time::Duration;
 
 const INCARNATION_UNCONFIRMED: &str = "0100000000000000 0807060504030201 00 f9b5aa31";
 const INCARNATION_CONFIRMED: &str = "0100000000000000 0807060504030201 01 fa36c1c3";
-const SCRUB_RUNNING: &str = "0807060504030201 \
-     01 \
+const SCRUB: &str = "6466732d73637262 \
+     02 01 0209 05 010e 03 01 01 01 04 06 01 0208 0101 \
      0707070707070707070707070707070707070707070707070707070707070707 \
-     31894cef";
-const SCRUB_IDLE: &str = "0807060504030201 \
-     00 \
-     0000000000000000000000000000000000000000000000000000000000000000 \
-     85c281e9";
+     72a70f3d";
 const REPLICA_LIST: &str = "6466732d72657073 \
      0000000000000000 0700000000000000 01 \
      0900000000000000 0300000000000000 00 \
@@ -66,34 +63,34 @@ async fn incarnation_file_has_its_pinned_bytes_and_must_be_intact() {
 }
 
 #[tokio::test]
-async fn scrub_checkpoint_has_its_pinned_bytes_and_is_reset_if_corrupt() {
+async fn scrub_checkpoints_have_their_pinned_bytes_and_report_corruption() {
     let (disk, dir) = empty_dir().await;
     let path = dir.join("scrubbed");
     let read = async || scrub_checkpoint::read(&disk, dir).await;
-    assert_eq!(read().await, Ok(ScrubCheckpoint::default()));
-    for (next_chunk, pinned) in [
-        (Some(ChunkHash([7; 32])), SCRUB_RUNNING),
-        (None, SCRUB_IDLE),
-    ] {
-        let checkpoint = ScrubCheckpoint {
-            since_ms: NUMBER,
-            next_chunk,
-            is_requested: false,
-        };
-        scrub_checkpoint::write(&disk, dir, checkpoint)
-            .await
-            .unwrap();
-        assert_eq!(disk.contents(&path), Some(unhex(pinned)));
-        assert_eq!(read().await, Ok(checkpoint));
-    }
-
-    // Bytes after the end of a file of fixed size are ignored.
-    let longer = unhex(&format!("{SCRUB_IDLE} ff"));
-    replace(&disk, &path, longer).await.unwrap();
-    assert_eq!(read().await.unwrap().since_ms, NUMBER);
+    assert_eq!(read().await, Ok(ScrubCheckpoints::new()));
+    let checkpoint = ScrubCheckpoint {
+        age_ms: 5,
+        completed: Some(WallTime(7)),
+        verified: 3,
+        corrupt: 1,
+        run: Some(ScrubRun {
+            is_requested: true,
+            elapsed_ms: 4,
+            read_bytes: 6,
+            position: Some(ScrubPosition {
+                packs: 2..8,
+                suspect_packs: [1].into(),
+                next_chunk: ChunkHash([7; 32]),
+            }),
+        }),
+    };
+    let all = ScrubCheckpoints::from([(ScrubTarget::Disk(9), checkpoint)]);
+    scrub_checkpoint::write(&disk, dir, &all).await.unwrap();
+    assert_eq!(disk.contents(&path), Some(unhex(SCRUB)));
+    assert_eq!(read().await, Ok(all));
 
     assert!(disk.flip_bit(&path, 0, 0));
-    assert_eq!(read().await, Ok(ScrubCheckpoint::default()));
+    assert_eq!(read().await.unwrap_err().code, Code::Corrupt);
     disk.add_bad_range(&path, 0..1);
     assert_eq!(read().await.unwrap_err().code, Code::Failed);
 }

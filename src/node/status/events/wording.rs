@@ -63,6 +63,7 @@ pub(super) fn cleared(code: &str, subject: &str, lasted_ms: i64) -> StatusChange
         "node_unreachable" => format!("{name} is reachable again"),
         "link_down" => format!("the links of {name} are no longer down"),
         "disk_hung" => format!("{name} no longer waits for a disk"),
+        "scrub_overdue" => format!("{name} no longer has an overdue scrub"),
         "clock_wrong" => format!("the clock of {name} is right again"),
         "node_draining" => format!("{name} is no longer draining"),
         "no_quorum" => format!("{name} has a quorum again"),

@@ -57,6 +57,9 @@ fn register_disks(registry: &mut Registry, storage: &Storage) {
     let help = "Chunk bytes that this node is still moving to the disks that it is filling";
     let incoming = store.reports().into_iter().map(|disk| disk.incoming_bytes);
     gauge("dfs_disk_rebalance_bytes", help, incoming.sum::<u64>());
+    let help = "Disks of this node with chunks that no scrub has verified for 30 days";
+    let overdue = store.reports().into_iter().filter(|it| it.is_scrub_overdue);
+    gauge("dfs_disks_scrub_overdue", help, overdue.count() as u64);
     let (chunks, bytes) = store.totals();
     gauge("dfs_chunks", "Chunks stored on this node", chunks);
     gauge("dfs_chunk_bytes", "Size of the chunks on this node", bytes);

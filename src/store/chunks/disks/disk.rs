@@ -13,6 +13,7 @@ use crate::state_file::Contents;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
+use dfs_core::types::WallTime;
 use dfs_env::{Disk, Env, OpenMode, Space};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,6 +112,9 @@ pub(super) struct ChunkDisk {
     pub health: Arc<Health>,
     /// While rebalancing fills the disk: the bytes that it lacks of its share. Otherwise 0.
     pub incoming_bytes: AtomicU64,
+    /// When its last complete scrub ended. The scrubber sets this and the next field.
+    pub scrubbed: Mutex<Option<WallTime>>,
+    pub is_scrub_overdue: AtomicBool,
     open: Mutex<Option<OpenDisk>>,
     /// The last measurement, less the chunks admitted since.
     space: Mutex<Option<Space>>,
@@ -128,6 +132,8 @@ impl ChunkDisk {
             file_system: 0,
             health: Health::new(),
             incoming_bytes: AtomicU64::new(0),
+            scrubbed: Mutex::default(),
+            is_scrub_overdue: AtomicBool::new(false),
             open: Mutex::default(),
             space: Mutex::default(),
             corrupt_at_close: AtomicU64::new(0),

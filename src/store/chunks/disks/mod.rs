@@ -6,6 +6,7 @@
 //! Each line uses only the lines below it.
 //! - `rebalance`: gives each disk the share of the chunks that `balance` computes.
 //! - `adoption`: verifies the disks that the node has taken over from its predecessor.
+//! - `scrub`: verifies all chunks of one disk, in the order in which they are stored.
 //! - `lookup`, `write`, `consolidate`: the operations on chunks. `hung`: the disks that hang.
 //! - `change`: adds and drains disks while the node runs.
 //! - `set`: `ChunkDisks`, its free space, and the check of its disks.
@@ -53,6 +54,7 @@ mod moves;
 mod plan;
 mod rebalance;
 mod report;
+mod scrub;
 mod set;
 #[cfg(any(test, feature = "testing"))]
 mod simulated;
@@ -70,6 +72,7 @@ pub use hung::MonitoredDisk;
 pub use lookup::ChunkCheckReport;
 pub use plan::DiskPlan;
 pub use report::DiskReport;
+pub use scrub::{DiskScrub, ScrubDisk, ScrubStep};
 pub use set::ChunkDisks;
 #[cfg(any(test, feature = "testing"))]
 pub use simulated::SimDisks;

@@ -25,6 +25,8 @@ pub struct DiskReport {
     pub corrupt_chunks: u64,
     /// When its last complete scrub ended; `None`: never.
     pub scrubbed: Option<WallTime>,
+    /// It is in use, and some of its chunks have not been verified in time.
+    pub is_scrub_overdue: bool,
 }
 
 impl DiskReport {
@@ -57,7 +59,8 @@ impl DiskReport {
             stored: disk.store().map(|store| store.totals()),
             io_errors: monitor.io_errors(),
             corrupt_chunks: disk.corrupt_chunks(),
-            scrubbed: None,
+            scrubbed: *disk.scrubbed.lock(),
+            is_scrub_overdue: !state.has_failed() && disk.is_scrub_overdue.load(Ordering::Relaxed),
         }
     }
 

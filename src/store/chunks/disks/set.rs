@@ -200,6 +200,7 @@ impl ChunkDisks {
             report.state = DiskState::Drained;
             report.reason = None;
             report.space = None;
+            report.is_scrub_overdue = false;
         }
         leaving.close();
         {

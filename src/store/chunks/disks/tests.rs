@@ -3,6 +3,7 @@
 mod adoption;
 mod changes;
 mod rebalancing;
+mod scrub;
 
 use crate::chunks::disks::files::{DiskList, DiskOwner, LIST, MARKER, Marker};
 use crate::chunks::disks::plan::DiskPlan;

@@ -22,6 +22,7 @@ use dfs_core::types::{ChunkHash, FragmentId};
 use dfs_env::{Env, KvEngine};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -140,6 +141,19 @@ impl Index {
 
     pub fn row(&self, pack: u64) -> Option<PackRow> {
         self.memory.lock().rows.get(&pack).copied()
+    }
+
+    /// Returns the first pack in a range of numbers, with its row.
+    pub fn first_row(&self, packs: Range<u64>) -> Option<(u64, PackRow)> {
+        let memory = self.memory.lock();
+        let (pack, row) = memory.rows.range(packs).next()?;
+        Some((*pack, *row))
+    }
+
+    /// Returns the number after that of the newest pack.
+    pub fn packs_end(&self) -> u64 {
+        let memory = self.memory.lock();
+        memory.rows.last_key_value().map_or(0, |(pack, _)| pack + 1)
     }
 
     /// Returns the number of unflushed changes.

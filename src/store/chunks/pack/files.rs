@@ -119,6 +119,11 @@ impl Packs {
         file.map_err(|e| Error::io("open pack", self.path(pack), &e))
     }
 
+    /// Makes the next access open the pack again.
+    pub fn evict(&self, pack: u64) {
+        self.open.lock().remove(&pack);
+    }
+
     /// Marks a pack as unopenable, unless a concurrent caller has just opened it.
     fn mark_unopenable(
         &self,
