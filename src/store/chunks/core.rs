@@ -155,7 +155,9 @@ impl Core {
     /// Returns true if the copy is quarantined or unverified, or its pack cannot be opened.
     pub fn is_unusable(&self, id: &FragmentId, location: &Location) -> bool {
         let unopenable = (location.pack()).is_some_and(|pack| self.packs.is_unopenable(pack));
-        unopenable || self.quarantine.contains(id) || self.quarantine.is_unverified(id)
+        unopenable
+            || self.quarantine.contains(id)
+            || self.quarantine.is_unverified(id, location.pack())
     }
 
     /// Opens a chunk and verifies its outboard. Reads and verifies a record that has none.

@@ -1,7 +1,8 @@
 //! The quarantine: keeps corrupt chunk copies out of use until they are rewritten, and those of an
 //! adopted disk until they are verified.
 
-use dfs_core::types::{ChunkHash, FragmentId};
+use crate::scrub_checkpoint::ScrubPosition;
+use dfs_core::types::FragmentId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,19 +14,21 @@ pub(super) const QUARANTINED_MAX: usize = 65_536;
 /// the write of a chunk and its commit.
 const RECENT_MAX: usize = 32_768;
 
-/// The progress of the verification of an adopted disk, which goes through its chunks in hash order.
+/// The progress of the verification of an adopted disk, which is a scrub of it.
 #[derive(Default)]
 struct Adoption {
-    /// Chunks from this hash on do not count; `None`: all are verified.
-    from: Option<ChunkHash>,
+    /// Chunks that it has yet to verify do not count; `None`: all are verified.
+    from: Option<ScrubPosition>,
+    /// About how much is verified, for operators.
+    percent: u32,
     /// The exceptions: fragments that were written or verified lately, the newer generation first. One
     /// that is forgotten is verified again.
     recent: [BTreeSet<FragmentId>; 2],
 }
 
 impl Adoption {
-    fn is_unverified(&self, id: &FragmentId) -> bool {
-        self.from.is_some_and(|from| id.chunk.hash >= from)
+    fn is_unverified(&self, id: &FragmentId, pack: Option<u64>) -> bool {
+        (self.from.as_ref()).is_some_and(|from| from.has_chunk(id.chunk.hash, pack))
             && !self.recent.iter().any(|ids| ids.contains(id))
     }
 }
@@ -84,16 +87,19 @@ impl Quarantine {
         self.ids.lock().iter().copied().collect()
     }
 
-    /// Returns whether a stored copy of the fragment would not count, because it may be an adopted one.
-    pub fn is_unverified(&self, id: &FragmentId) -> bool {
+    /// Returns whether a copy in this pack, or with `None` in a file, may be an adopted one that does not
+    /// count yet.
+    pub fn is_unverified(&self, id: &FragmentId, pack: Option<u64>) -> bool {
         let adoption = self.adoption.lock();
-        adoption.as_ref().is_some_and(|it| it.is_unverified(id))
+        adoption
+            .as_ref()
+            .is_some_and(|it| it.is_unverified(id, pack))
     }
 
     /// Lets a fragment count before the verification of its disk reaches it.
     pub fn record_verified(&self, id: FragmentId) {
         let mut adoption = self.adoption.lock();
-        if let Some(adoption) = adoption.as_mut().filter(|it| it.is_unverified(&id)) {
+        if let Some(adoption) = adoption.as_mut().filter(|it| it.is_unverified(&id, None)) {
             if adoption.recent[0].len() == RECENT_MAX {
                 adoption.recent[1] = std::mem::take(&mut adoption.recent[0]);
             }
@@ -106,19 +112,27 @@ impl Quarantine {
         self.adoption.lock().is_some()
     }
 
-    /// Returns the hash from which chunks are unverified, if any are.
-    pub fn unverified_from(&self) -> Option<ChunkHash> {
-        self.adoption.lock().as_ref()?.from
+    /// Returns what is unverified, if anything is.
+    pub fn unverified_from(&self) -> Option<ScrubPosition> {
+        self.adoption.lock().as_ref()?.from.clone()
     }
 
-    /// Records that all chunks below a hash are verified or quarantined; `None`: all chunks.
-    pub fn set_unverified_from(&self, from: Option<ChunkHash>) {
+    /// Returns the percentage that is verified, unless everything is.
+    pub fn verified_percent(&self) -> Option<u32> {
+        let adoption = self.adoption.lock();
+        let unfinished = adoption.as_ref().filter(|it| it.from.is_some());
+        unfinished.map(|it| it.percent)
+    }
+
+    /// Records that all chunks before a position are verified or quarantined; `None`: all chunks.
+    pub fn set_unverified_from(&self, from: Option<ScrubPosition>, percent: u32) {
         let mut adoption = self.adoption.lock();
         let adoption = adoption.get_or_insert_default();
-        adoption.from = from;
         if from.is_none() {
             adoption.recent = Default::default();
         }
+        adoption.from = from;
+        adoption.percent = percent;
         self.changed.notify_one();
     }
 }

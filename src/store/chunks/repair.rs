@@ -108,7 +108,9 @@ impl ChunkStore {
         if !location.is_some_and(|location| self.core.is_unusable(&id, &location)) {
             return Ok(false);
         }
-        if self.awaits_verification(&id) && self.verify(id).await.is_ok() {
+        if location.is_some_and(|at| self.awaits_verification(&id, at))
+            && self.verify(id).await.is_ok()
+        {
             self.core.quarantine.record_verified(id);
             return Ok(true);
         }
@@ -121,9 +123,10 @@ impl ChunkStore {
         }
     }
 
-    /// Returns whether a stored copy of the fragment would be unverified, and not known to be corrupt.
-    pub(super) fn awaits_verification(&self, id: &FragmentId) -> bool {
-        self.core.quarantine.is_unverified(id) && !self.core.quarantine.contains(id)
+    /// Returns whether the stored copy of a fragment is unverified, and not known to be corrupt.
+    pub(super) fn awaits_verification(&self, id: &FragmentId, location: Location) -> bool {
+        let quarantine = &self.core.quarantine;
+        quarantine.is_unverified(id, location.pack()) && !quarantine.contains(id)
     }
 
     async fn rewrite(self: &Arc<Self>, id: FragmentId) -> Result<()> {

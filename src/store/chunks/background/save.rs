@@ -6,14 +6,16 @@
 //! `DIR/damaged-chunks` is a state file whose body is the 32-byte hashes. If it is lost, the scrub
 //! finds the corrupt copies again.
 //!
-//! `DIR/unverified` exists on an adopted disk until all its chunks are verified. Its body is the hash
-//! from which they are not. It is saved after the quarantine, so it never passes an unlisted corrupt copy.
+//! `DIR/unverified` exists on an adopted disk until all its chunks are verified. Its body is the
+//! position of that scrub. It is saved after the quarantine, so it never passes an unlisted corrupt copy.
 
 use crate::chunks::check;
 use crate::chunks::core::Core;
-use crate::chunks::hash::{FIRST_HASH, next_hash};
+use crate::chunks::hash::next_hash;
 use crate::chunks::quarantine::QUARANTINED_MAX;
+use crate::scrub_checkpoint::ScrubPosition;
 use crate::state_file::{BodyBytes, Contents, StateFile};
+use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::ChunkHash;
 use dfs_env::Disk;
@@ -31,13 +33,14 @@ const FILE: StateFile<Vec<ChunkHash>> = StateFile {
     encode: |hashes| encode(hashes),
     decode,
 };
-const UNVERIFIED: StateFile<ChunkHash> = StateFile {
+const UNVERIFIED: StateFile<ScrubPosition> = StateFile {
     name: "unverified",
     description: "the progress of the disk's verification",
     magic: b"dfs-unvf",
-    body_bytes: BodyBytes::Fixed(HASH_BYTES),
-    encode: |hash| hash.0.to_vec(),
-    decode: |body| body.try_into().ok().map(ChunkHash),
+    // Nearly all of it is for the suspect packs.
+    body_bytes: BodyBytes::AtMost(16 << 10),
+    encode: |position| codec::encode(position),
+    decode: |body| codec::decode(body).ok(),
 };
 const HASH_BYTES: usize = 32;
 /// Delay before saving. Corruption often comes in bursts, and each save rewrites the entire file.
@@ -75,22 +78,26 @@ pub(crate) async fn restore_quarantine(core: &Arc<Core>, dir: &Path) {
 
 /// Durably declares all chunks in a directory unverified. Its store must not be open.
 pub(crate) async fn mark_unverified(disk: &dyn Disk, dir: &Path) -> Result<()> {
-    UNVERIFIED.write(disk, dir, &FIRST_HASH).await
+    UNVERIFIED
+        .write(disk, dir, &ScrubPosition::start(u64::MAX))
+        .await
 }
 
 /// Takes the unverified chunks of an adopted disk out of use. Call it before the store is used.
 pub(crate) async fn restore_unverified(core: &Core, dir: &Path) -> Result<()> {
-    let from = match UNVERIFIED.read(&*core.env.disk, dir).await? {
+    let mut from = match UNVERIFIED.read(&*core.env.disk, dir).await? {
         Contents::Missing => return Ok(()),
         Contents::Intact(from) => from,
-        Contents::Corrupt | Contents::Unreadable(_) => FIRST_HASH,
+        Contents::Corrupt | Contents::Unreadable(_) => ScrubPosition::start(u64::MAX),
     };
-    core.quarantine.set_unverified_from(Some(from));
+    // What is written from now on counts.
+    from.packs.end = from.packs.end.min(core.index.packs_end());
+    core.quarantine.set_unverified_from(Some(from), 0);
     Ok(())
 }
 
-/// Saves the hash from which chunks are unverified. A removal that a crash undoes only repeats work.
-async fn save_unverified(disk: &dyn Disk, dir: &Path, from: Option<ChunkHash>) -> Result<()> {
+/// Saves the position from which chunks are unverified. A removal that a crash undoes only repeats work.
+async fn save_unverified(disk: &dyn Disk, dir: &Path, from: Option<ScrubPosition>) -> Result<()> {
     if let Some(from) = from {
         return UNVERIFIED.write(disk, dir, &from).await;
     }

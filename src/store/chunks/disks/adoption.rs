@@ -1,24 +1,28 @@
-//! Verifies the chunks of the disks that a node has adopted from its predecessor (invariant 7). Nothing
-//! is rewritten. A corrupt chunk is quarantined, and repair replaces it.
+//! Verifies the chunks of the disks that a node has adopted from its predecessor (invariant 7), by
+//! a scrub at full speed. Nothing is rewritten. A corrupt chunk is quarantined, and repair replaces it.
+//!
+//! Unlike the position of other scrubs, this one decides which chunks count. So it is saved on the disk
+//! itself, after the quarantine, and no request resets it.
 
+use crate::chunks::disks::scrub::ScrubDisk;
 use crate::chunks::disks::set::{ChunkDisks, Working};
-use crate::chunks::hash::next_page;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::Result;
+use dfs_core::limits::MIB;
 use dfs_core::types::FragmentId;
 use dfs_env::ScanThrottle;
 use futures::future::{BoxFuture, join_all};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-/// Chunks that are verified between two saves of the progress: at most 16 GiB of the default size.
-const PAGE_CHUNKS: usize = 1_024;
+/// Bytes that are read before the progress counts and is saved: seconds of a hard disk's time.
+const SAVED_AFTER_BYTES: u64 = 1_024 * MIB;
 
 impl ChunkDisks {
     /// Returns the working disks that have unverified chunks, each with the percentage that is done.
     pub fn unverified_disks(&self) -> Vec<(PathBuf, u32)> {
         let progress = |(disk, store): Working| {
-            let from = store.core.quarantine.unverified_from()?;
-            Some((disk.dir.clone(), u32::from(from.0[0]) * 100 / 256))
+            let percent = store.core.quarantine.verified_percent()?;
+            Some((disk.dir.clone(), percent))
         };
         self.working().into_iter().filter_map(progress).collect()
     }
@@ -31,13 +35,14 @@ impl ChunkDisks {
     ) -> BoxFuture<'_, Result<Vec<(FragmentId, u32)>>> {
         Box::pin(async move {
             for (_, store) in self.working() {
-                if store.core.quarantine.unverified_from().is_none() {
+                if store.core.quarantine.verified_percent().is_none() {
                     continue;
                 }
                 let ids = fragments.iter().map(|(id, _)| *id).collect();
                 let mut locations = store.core.index.get_many(ids).await?.into_iter();
                 fragments.retain(|(id, _)| {
-                    locations.next().flatten().is_none() || !store.awaits_verification(id)
+                    let location = locations.next().flatten();
+                    location.is_none_or(|at| !store.awaits_verification(id, at))
                 });
             }
             Ok(fragments)
@@ -64,33 +69,37 @@ impl ChunkDisks {
 
 async fn verify_disk((disk, store): Working, throttle: &ScanThrottle) -> Result<()> {
     let quarantine = &store.core.quarantine;
-    while let Some(from) = quarantine.unverified_from() {
-        let page = store.list(from, None, PAGE_CHUNKS).await?;
-        for (id, _) in &page {
-            if !store.awaits_verification(id) {
-                continue;
-            }
-            let began = throttle.now();
-            let verified = store.verify(*id).await;
-            if disk.health.has_failed() {
-                return Ok(());
-            }
-            match verified {
-                Ok(_) => quarantine.record_verified(*id),
-                // It was removed since it was listed.
-                Err(error) if error.code == Code::NotFound => {}
-                Err(error) if matches!(error.code, Code::Corrupt | Code::Unavailable) => {
-                    quarantine.add(*id);
-                }
-                Err(error) => return Err(error),
-            }
-            throttle.pause(began).await;
+    let Some(from) = quarantine.unverified_from() else {
+        return Ok(());
+    };
+    let disk = ScrubDisk(disk);
+    let mut scrub = disk.scrub(Some(from))?;
+    let mut unsaved_bytes = 0;
+    loop {
+        let began = throttle.now();
+        let step = match scrub.step().await {
+            Err(_) if !disk.is_working() => return Ok(()),
+            step => step?,
+        };
+        let Some(step) = step else {
+            quarantine.set_unverified_from(None, 100);
+            return Ok(());
+        };
+        // That includes the chunks that cannot be opened.
+        for (id, _) in step.bad {
+            quarantine.add(id);
         }
         // A chunk that finds no place in the quarantine must stay unverified. Its disk fails.
         if quarantine.has_overflowed() {
             return Ok(());
         }
-        quarantine.set_unverified_from(next_page(&page, PAGE_CHUNKS));
+        unsaved_bytes += step.read_bytes;
+        if unsaved_bytes >= SAVED_AFTER_BYTES {
+            unsaved_bytes = 0;
+            let left = scrub.remaining_bytes() * 100 / store.totals().1.max(1);
+            let percent = 100_u64.saturating_sub(left) as u32;
+            quarantine.set_unverified_from(Some(scrub.position().clone()), percent);
+        }
+        throttle.pause(began).await;
     }
-    Ok(())
 }

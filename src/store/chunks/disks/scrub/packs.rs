@@ -63,7 +63,7 @@ impl PackWalk {
     pub async fn advance(&mut self, core: &Core) -> Result<u64> {
         let row = core.index.row(self.pack).unwrap_or_default();
         let from = self.offset + self.buffer.len() as u64;
-        // Twice a client's run, because nobody waits for the first bytes, and a pause follows.
+        // Twice a client's run, because no client waits for the first bytes, and a pause follows.
         let len = row.end.saturating_sub(from).min(2 * core.options.run_bytes);
         let is_needed = len > 0 && self.seen.len() < live_records(row);
         let Some(file) = self.file.clone().filter(|_| is_needed) else {

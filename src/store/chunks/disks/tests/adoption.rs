@@ -1,6 +1,6 @@
 //! Tests of a node that takes over the disks of its predecessor.
 
-use super::{DATA, Host, OWNER, content, id, put, put_all, stored};
+use super::{DATA, Host, OWNER, content, id, put, put_all, store_of, stored};
 use crate::chunks::disks::files::DiskOwner;
 use crate::chunks::disks::set::ChunkDisks;
 use dfs_core::types::{ClusterId, NodeId};
@@ -76,6 +76,27 @@ async fn an_adopted_chunk_counts_only_once_it_is_verified_even_after_a_restart()
     verify(&set).await;
     assert_eq!(stored(&set, CHUNKS + 1).await, CHUNKS + 1);
     assert!(set.unverified_disks().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_chunks_that_the_saved_position_has_passed_count() {
+    let mut host = without_system_disk().await;
+    let set = start_successor(&mut host).await;
+    let store = store_of(&set, "/a");
+    let mut position = store.core.quarantine.unverified_from().unwrap();
+    let packs = position.packs.clone();
+    position.packs.start = packs.end;
+    let packed = Vec::from_iter((0..CHUNKS).step_by(2));
+    for (suspects, expected) in [(packs, Vec::new()), (0..0, packed)] {
+        let set = start_successor(&mut host).await;
+        let store = store_of(&set, "/a");
+        position.suspect_packs = suspects.collect();
+        let quarantine = &store.core.quarantine;
+        quarantine.set_unverified_from(Some(position.clone()), 0);
+        sleep(SAVED_WITHIN).await;
+        let set = start_successor(&mut host).await;
+        assert_eq!(counted(&set).await, expected);
+    }
 }
 
 #[tokio::test(start_paused = true)]
