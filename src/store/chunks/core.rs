@@ -47,6 +47,8 @@ pub(super) struct Core {
     pub active_pack: Mutex<Option<ActivePack>>,
     /// The queue of the appender.
     pub ops: mpsc::Sender<Op>,
+    /// Its queue for the records of repair, which wait for a turn of the disk.
+    pub background_ops: mpsc::Sender<Op>,
     /// Held during each write to a pack, until the index shows it.
     pub appending: tokio::sync::Mutex<()>,
     /// Held during a compaction. The packs that could not be emptied, with their number of dead records
@@ -107,6 +109,14 @@ impl Core {
     /// Like [`Core::enqueue`], but waits for the reply: whether anything had to be written.
     pub async fn submit(&self, id: FragmentId, put: Option<Put>) -> Result<bool> {
         let response = self.enqueue(id, put).await;
+        response.await.map_err(|_| stopped())?
+    }
+
+    /// Like [`Core::submit`], for a put that yields to clients.
+    pub async fn submit_in_background(&self, id: FragmentId, put: Put) -> Result<bool> {
+        let (reply, response) = oneshot::channel();
+        let put = Some(put);
+        let _ = self.background_ops.send(Op { id, put, reply }).await;
         response.await.map_err(|_| stopped())?
     }
 

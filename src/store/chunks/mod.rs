@@ -15,7 +15,7 @@
 //! - `core`: the state that all of the above share, and the read path.
 //! - `pack/`: the files that hold many chunks.
 //! - `large/`: chunks with an outboard, and the files that hold one chunk.
-//! - `io/`: the use of the page cache, and long runs on a disk that seeks.
+//! - `io/`: the use of the page cache, long runs on a disk that seeks, and the turns of background work.
 //! - `index/`: the map from id to location.
 //! - `layout` (the format), `options`, `hash`, `compression`, `corruption`, `quarantine`,
 //!   `fail_stop`.
@@ -108,18 +108,18 @@ mod writer;
 
 #[cfg(any(test, feature = "testing"))]
 pub use disks::SimDisks;
-pub use disks::reserved_bytes;
 pub use disks::{
     ChunkCheckReport, ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskChange, DiskLock,
     DiskMonitor, DiskOwner, DiskPlan, DiskReport, DiskWriter, MonitoredDisk, Stall,
 };
 pub use disks::{DiskScrub, ScrubDisk, ScrubStep};
+pub use disks::{Reservation, WholeFragment, reserved_bytes};
 pub use hash::next_hash;
 pub use index::rows::ChunkUsage;
 pub use io::ReadPlan;
 pub use large::outboard::{Outboard, OutboardBuilder};
 pub use large::trailer::{FragmentTrailer, ParityChecksum};
-pub use options::ChunkOptions;
+pub use options::{ChunkOptions, REPAIR_BATCH_BYTES, REPAIR_BYTES_PER_DISK};
 pub use reader::{ChunkReader, Verification};
 pub use repair::{Remains, StoredCopy};
 pub use store::ChunkStore;

@@ -11,6 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+/// Bytes that repair appends to a disk with one sync. A hard disk writes them in 40 ms, and needs
+/// 24 ms more for the sync.
+pub const REPAIR_BATCH_BYTES: u64 = 8 * MIB;
+/// Bytes that repair has in flight for one disk: one batch is written while the next arrives.
+pub const REPAIR_BYTES_PER_DISK: u64 = 2 * REPAIR_BATCH_BYTES;
+
 /// Sizes and limits of a chunk store.
 #[derive(Clone)]
 pub struct ChunkOptions {

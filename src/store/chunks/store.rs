@@ -69,6 +69,7 @@ impl ChunkStore {
             let files = dir.join("chunks");
             let large = LargeFiles::new(env.clone(), guard.clone(), io.clone(), files, &options);
             let (ops, queue) = mpsc::channel(QUEUE_MAX);
+            let (background_ops, background_queue) = mpsc::channel(QUEUE_MAX);
             let core = Arc::new(Core {
                 queued_bytes: Arc::new(Semaphore::new(options.queued_bytes_max as usize)),
                 buffer_bytes: Arc::new(Semaphore::new(options.buffer_bytes_max as usize)),
@@ -85,6 +86,7 @@ impl ChunkStore {
                 compaction_blocked: Default::default(),
                 active_pack: Default::default(),
                 ops,
+                background_ops,
                 appending: Default::default(),
                 stuck_packs: Default::default(),
             });
@@ -93,7 +95,7 @@ impl ChunkStore {
             let (stop, stopped) = watch::channel(());
             let spawn = &core.env.spawn;
             let appender = Appender::new(core.clone(), recovered.next_pack);
-            let appender = appender.run(queue, stopped.clone());
+            let appender = appender.run(queue, background_queue, stopped.clone());
             spawn.spawn("chunk-appender", Box::pin(appender));
             let flusher = save::flush_index(core.clone(), stopped.clone());
             spawn.spawn("chunk-index", Box::pin(flusher));

@@ -44,6 +44,8 @@ pub struct ChunkWriter {
     id: FragmentId,
     compression: Compression,
     form: Form,
+    /// It repairs the fragment, so its writes yield to clients.
+    pub(super) is_background: bool,
     /// The fragment's length and the bytes received so far.
     len: u64,
     received: u64,
@@ -136,6 +138,7 @@ impl ChunkStore {
             id,
             compression,
             form,
+            is_background: false,
             len: len.into(),
             received: 0,
             incomplete_group: BytesMut::new(),
@@ -302,6 +305,7 @@ impl ChunkWriter {
         let store = self.store.clone();
         let opening = store.begin_with(self.id, footer.chunk_len(), self.compression, true);
         let mut writer = Box::pin(opening).await?;
+        writer.is_background = self.is_background;
         writer.write(record::join(&self.slices)).await?;
         let (footer, hashes) = writer.encoder.finish(trailer)?;
         writer.finish_file(footer, hashes).await
@@ -341,6 +345,7 @@ impl ChunkWriter {
             return Ok(());
         };
         self.unwritten_bytes = 0;
+        let _turn = self.store.core.io.share.admit(self.is_background).await;
         let written = file.append(std::mem::take(&mut self.unwritten)).await;
         written.map_err(|e| (self.store.core.guard).failed_write("write chunk", &file.path, &e))
     }
@@ -358,6 +363,10 @@ impl ChunkWriter {
                 (data, encoding) = record::compress_whole(&core.env, &self.slices).await;
             }
         }
+        // Clients must not wait for a writer's permit that waits for a turn.
+        if self.is_background && !core.options.is_small(id, encoding.chunk_len) {
+            self.permit = None;
+        }
         for _ in 0..APPEND_ATTEMPTS_MAX {
             let put = Put {
                 data: data.clone(),
@@ -366,7 +375,13 @@ impl ChunkWriter {
                 moved_from: None,
                 _permits: [self.permit.take(), self.buffer.take()],
             };
-            if core.submit(id, Some(put)).await? {
+            let is_appended = if self.is_background {
+                core.submit_in_background(id, put).await?
+            } else {
+                core.io.share.record_client();
+                core.submit(id, Some(put)).await?
+            };
+            if is_appended {
                 return Ok(true);
             }
             if let Some(Location::File { .. }) = core.index.get(id).await? {
@@ -390,7 +405,10 @@ impl ChunkWriter {
         let temporary = self.file.as_mut().expect("the fragment gets a file");
         let path = temporary.path.clone();
         let rest = std::mem::take(&mut self.unwritten);
+        let is_background = self.is_background;
+        let turn = core.io.share.admit(is_background).await;
         let synced = temporary.finish(&core.io, rest, hashes, &footer).await;
+        drop(turn);
         synced.map_err(|e| core.guard.failed_write("sync chunk", &path, &e))?;
         self.buffer = None;
         let Footer { id, encoding, .. } = footer;
@@ -405,6 +423,7 @@ impl ChunkWriter {
         self.file = None;
         let permit = self.permit.take();
         let task = async move {
+            let _turn = core.io.share.admit(is_background).await;
             let installed = core.install_file(&path, id, encoding).await;
             if installed.is_err() {
                 let _ = core.env.disk.remove(&path).await;

@@ -8,17 +8,22 @@
 //! A commit costs a hard disk three seeks, however small it is. So on such a disk the appender first
 //! waits for as many operations as recent commits have seen, but for no longer than the last commit
 //! took. ext4's journal batches its syncs in a similar way. A lone writer does not wait.
+//!
+//! The records of repair have a queue and commits of their own, which take turns of the disk.
 
 use crate::chunks::core::Core;
 use crate::chunks::index::batch::IndexBatch;
 use crate::chunks::index::rows::{Location, PackRow, RecordAddress};
+use crate::chunks::io::share::Turn;
 use crate::chunks::layout::{self, Encoding, RecordHeader};
+use crate::chunks::options::REPAIR_BATCH_BYTES;
 use crate::chunks::pack::files::ActivePack;
 use crate::chunks::pack::ops::{Op, Put, Reply};
 use crate::chunks::pack::record;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::FragmentId;
+use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +41,10 @@ const BATCH_OPS_MAX: usize = 1_024;
 const BATCH_BYTES_MAX: u64 = 16 << 20;
 /// Maximum wait for further operations: about one small commit of a hard disk.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(40);
+/// On a disk that seeks, a background commit waits while records arrive at most this far apart, and
+/// for at most this long. The gap is about the time of a sync.
+const BACKGROUND_GAP: Duration = Duration::from_millis(30);
+const BACKGROUND_DELAY_MAX: Duration = Duration::from_millis(250);
 
 pub(crate) struct Appender {
     core: Arc<Core>,
@@ -74,8 +83,15 @@ impl Appender {
     }
 
     /// Runs until the store is dropped.
-    pub async fn run(mut self, mut ops: mpsc::Receiver<Op>, mut stop: watch::Receiver<()>) {
+    pub async fn run(
+        mut self,
+        mut ops: mpsc::Receiver<Op>,
+        background_ops: mpsc::Receiver<Op>,
+        mut stop: watch::Receiver<()>,
+    ) {
         let core = self.core.clone();
+        let next = |queue| next_background_batch(&core, queue);
+        let mut background = stream::unfold(background_ops, next).boxed();
         let mut queued = Vec::new();
         loop {
             // Add to what the last batch left over, but wait only if that is nothing.
@@ -84,6 +100,10 @@ impl Appender {
             tokio::select! {
                 biased;
                 _ = stop.changed() => return,
+                Some((batch, _turn)) = background.next() => {
+                    self.process_all(batch).await;
+                    continue;
+                }
                 _ = ops.recv_many(&mut queued, free) => {}
                 () = std::future::ready(()), if has_work => {}
             }
@@ -98,6 +118,16 @@ impl Appender {
             self.last_commit_time = core.env.clock.now().saturating_sub(started);
             let seen = (len + queued.len() + ops.len()).min(BATCH_OPS_MAX);
             self.expected_ops = seen.max(self.expected_ops * 3 / 4);
+        }
+    }
+
+    async fn process_all(&mut self, mut ops: Vec<Op>) {
+        let core = self.core.clone();
+        while !ops.is_empty() {
+            let _appending = core.appending.lock().await;
+            let len = self.batch_len(&ops);
+            let batch = ops.drain(..len).collect();
+            self.process_batch(batch).await;
         }
     }
 
@@ -351,4 +381,35 @@ fn respond(replies: impl IntoIterator<Item = Reply>, result: Result<bool>) {
         // The caller may have been cancelled.
         let _ = reply.send(result.clone());
     }
+}
+
+/// Collects the records of the next background commit, and waits for its turn. Returns the queue too.
+async fn next_background_batch(
+    core: &Core,
+    mut queue: mpsc::Receiver<Op>,
+) -> Option<((Vec<Op>, Turn<'_>), mpsc::Receiver<Op>)> {
+    let mut batch = vec![queue.recv().await?];
+    if core.io.seeks {
+        let filling = async {
+            while !is_full(&batch)
+                && let Ok(Some(op)) = tokio::time::timeout(BACKGROUND_GAP, queue.recv()).await
+            {
+                batch.push(op);
+            }
+        };
+        let _ = tokio::time::timeout(BACKGROUND_DELAY_MAX, filling).await;
+    }
+    let turn = core.io.share.turn().await;
+    while !is_full(&batch)
+        && let Ok(op) = queue.try_recv()
+    {
+        batch.push(op);
+    }
+    Some(((batch, turn), queue))
+}
+
+fn is_full(background_batch: &[Op]) -> bool {
+    let puts = background_batch.iter().filter_map(|op| op.put.as_ref());
+    let bytes: u64 = puts.map(|put| u64::from(put.encoding.stored_len)).sum();
+    bytes >= REPAIR_BATCH_BYTES || background_batch.len() >= BATCH_OPS_MAX
 }

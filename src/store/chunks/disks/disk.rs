@@ -115,6 +115,8 @@ pub(super) struct ChunkDisk {
     /// When its last complete scrub ended. The scrubber sets this and the next field.
     pub scrubbed: Mutex<Option<WallTime>>,
     pub is_scrub_overdue: AtomicBool,
+    /// The bytes that repair is writing to the disk.
+    pub repair_bytes: AtomicU64,
     open: Mutex<Option<OpenDisk>>,
     /// The last measurement, less the chunks admitted since.
     space: Mutex<Option<Space>>,
@@ -134,6 +136,7 @@ impl ChunkDisk {
             incoming_bytes: AtomicU64::new(0),
             scrubbed: Mutex::default(),
             is_scrub_overdue: AtomicBool::new(false),
+            repair_bytes: AtomicU64::new(0),
             open: Mutex::default(),
             space: Mutex::default(),
             corrupt_at_close: AtomicU64::new(0),

@@ -21,6 +21,8 @@ use std::sync::atomic::Ordering;
 
 /// Most chunks that one call of `check_from` verifies.
 const CHECKED_CHUNKS_MAX: usize = 4_096;
+/// After this time it starts no further one. Its reads yield to clients, and its caller has a timeout.
+const CHECK_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// The result of verifying a range of chunks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -264,9 +266,11 @@ impl ChunkDisks {
             ..ChunkCheckReport::default()
         };
         let mut previous = None;
+        let clock = &self.data_store().core.env.clock;
+        let deadline = clock.now() + CHECK_TIME_MAX;
         for (id, chunk_len) in page {
             let hash = Some(id.chunk.hash);
-            if report.bytes >= bytes_max && hash != previous {
+            if (report.bytes >= bytes_max || clock.now() >= deadline) && hash != previous {
                 report.next = hash;
                 break;
             }

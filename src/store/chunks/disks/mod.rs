@@ -7,6 +7,7 @@
 //! - `rebalance`: gives each disk the share of the chunks that `balance` computes.
 //! - `adoption`: verifies the disks that the node has taken over from its predecessor.
 //! - `scrub`: verifies all chunks of one disk, in the order in which they are stored.
+//! - `batch`: reads many records in the order of the disks, for repair.
 //! - `lookup`, `write`, `consolidate`: the operations on chunks. `hung`: the disks that hang.
 //! - `change`: adds and drains disks while the node runs.
 //! - `set`: `ChunkDisks`, its free space, and the check of its disks.
@@ -44,6 +45,7 @@
 mod access;
 mod adoption;
 mod balance;
+mod batch;
 mod change;
 mod consolidate;
 mod disk;
@@ -65,6 +67,7 @@ mod watched;
 mod write;
 
 pub use access::{DISK_OPERATIONS_MAX, DiskAccess, DiskLock};
+pub use batch::WholeFragment;
 pub use change::DiskChange;
 pub use disk::reserved_bytes;
 pub use files::DiskOwner;
@@ -77,4 +80,4 @@ pub use set::ChunkDisks;
 #[cfg(any(test, feature = "testing"))]
 pub use simulated::SimDisks;
 pub use stall::{DiskMonitor, Stall};
-pub use write::DiskWriter;
+pub use write::{DiskWriter, Reservation};

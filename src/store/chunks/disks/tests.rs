@@ -1,6 +1,7 @@
 //! Tests of a node's chunk disks, each on a simulated disk of its own.
 
 mod adoption;
+mod batches;
 mod changes;
 mod rebalancing;
 mod scrub;
@@ -37,6 +38,8 @@ struct Host {
     starts: u64,
     /// The node whose disks the next start may adopt.
     predecessor: Option<NodeId>,
+    /// Whether the disks of the next start seek.
+    seeks: Option<bool>,
 }
 
 impl Host {
@@ -47,6 +50,7 @@ impl Host {
             process: None,
             starts: 0,
             predecessor: None,
+            seeks: None,
         }
     }
 
@@ -93,6 +97,7 @@ impl Host {
             pack_records_max: 32,
             group_bytes: 1_024,
             slice_bytes: 4_096,
+            disk_seeks: self.seeks,
             on_fatal: Arc::new(|_, _| {}),
             ..ChunkOptions::default()
         };

@@ -2,13 +2,14 @@
 //!
 //! A chunk goes to the disk that it is being written to, else to a disk that has a copy, else to
 //! one that is drawn in proportion to free space. So the disks fill up at the same time, and
-//! concurrent writes are spread over all of them.
+//! concurrent writes are spread over all of them. Repair reserves the least busy disk instead.
 
 use crate::chunks::disks::disk::{ChunkDisk, describe};
 use crate::chunks::disks::set::{ChunkDisks, Targets, Working};
 use crate::chunks::disks::stall::DiskMonitor;
 use crate::chunks::large::trailer::FragmentTrailer;
 use crate::chunks::layout::fragment_len;
+use crate::chunks::options::{REPAIR_BATCH_BYTES, REPAIR_BYTES_PER_DISK};
 use crate::chunks::writer::ChunkWriter;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
@@ -35,6 +36,21 @@ impl Drop for Target {
             if *users == 0 {
                 targets.remove(&self.id);
             }
+        }
+    }
+}
+
+/// Directs some writes of repair to one disk, so that they share a sync, and counts them as its load.
+pub struct Reservation {
+    /// `None` if there is no choice.
+    disk: Option<Arc<ChunkDisk>>,
+    bytes: u64,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        if let Some(disk) = &self.disk {
+            disk.repair_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         }
     }
 }
@@ -129,6 +145,54 @@ impl ChunkDisks {
         chunk_len: u64,
         compression: Compression,
     ) -> BoxFuture<'_, Result<DiskWriter>> {
+        self.begin_on(None, id, chunk_len, compression)
+    }
+
+    /// Like [`ChunkDisks::begin`], for a write that yields to clients. It goes to the reserved disk,
+    /// unless another has the chunk or is getting it, or that disk takes no more.
+    pub async fn begin_repair(
+        &self,
+        reservation: &Reservation,
+        id: FragmentId,
+        chunk_len: u64,
+        compression: Compression,
+    ) -> Result<DiskWriter> {
+        let opening = self.begin_on(reservation.disk.clone(), id, chunk_len, compression);
+        let mut writer = opening.await?;
+        writer.writer.is_background = true;
+        Ok(writer)
+    }
+
+    /// Chooses the disk for fragments of this total size: the one with the least load for its free
+    /// space, among those that repair does not keep busy yet.
+    pub fn reserve(&self, bytes: u64) -> Reservation {
+        // A longer fragment is written in parts.
+        let load = bytes.min(REPAIR_BATCH_BYTES);
+        let rank = |(disk, weight): &(Arc<ChunkDisk>, u64)| {
+            let before = disk.repair_bytes.load(Ordering::Relaxed);
+            let relative = (u128::from(before + load) << u64::BITS) / u128::from(*weight).max(1);
+            (before >= REPAIR_BYTES_PER_DISK, relative)
+        };
+        let chosen = self.candidates(bytes).into_iter().min_by_key(rank);
+        let disk = chosen.map(|(disk, _)| disk);
+        if let Some(disk) = &disk {
+            disk.repair_bytes.fetch_add(load, Ordering::Relaxed);
+        }
+        Reservation { disk, bytes: load }
+    }
+
+    /// Returns the number of chunk disks that take new chunks; 0 if the node has none.
+    pub fn writable_count(&self) -> usize {
+        self.candidates(0).len()
+    }
+
+    fn begin_on(
+        &self,
+        preferred: Option<Arc<ChunkDisk>>,
+        id: FragmentId,
+        chunk_len: u64,
+        compression: Compression,
+    ) -> BoxFuture<'_, Result<DiskWriter>> {
         Box::pin(async move {
             self.ensure_responsive()?;
             let data_monitor = self.data_monitor.clone();
@@ -152,7 +216,8 @@ impl ChunkDisks {
             let holders = self.holders(id).await?;
             // Each further attempt follows the failure of a disk, or finds one full.
             for _ in 0..self.disks().len() {
-                let Some(target) = self.direct_writes(id, || self.choose(id, len, &holders)) else {
+                let choose = || self.choose(id, len, &holders, preferred.as_ref());
+                let Some(target) = self.direct_writes(id, choose) else {
                     break;
                 };
                 let Some(store) = target.disk.store() else {
@@ -224,14 +289,28 @@ impl ChunkDisks {
         })
     }
 
-    fn choose(&self, id: FragmentId, len: u64, holders: &[Working]) -> Option<Arc<ChunkDisk>> {
+    fn choose(
+        &self,
+        id: FragmentId,
+        len: u64,
+        holders: &[Working],
+        preferred: Option<&Arc<ChunkDisk>>,
+    ) -> Option<Arc<ChunkDisk>> {
         // Rewriting a copy needs space only for a moment, so it may use the reserved part.
-        let fits = |disk: &ChunkDisk| disk.space().is_some_and(|space| space.available > len);
-        if let Some((disk, _)) = holders.iter().find(|(disk, _)| fits(disk)) {
+        if let Some((disk, _)) = holders.iter().find(|(disk, _)| fits(disk, len)) {
             return Some(disk.clone());
         }
+        let (disks, weights): (Vec<_>, Vec<_>) = self.candidates(len).into_iter().unzip();
+        let preferred = preferred.filter(|it| disks.iter().any(|disk| Arc::ptr_eq(disk, it)));
+        preferred
+            .or_else(|| draw(id, &weights).map(|at| &disks[at]))
+            .cloned()
+    }
+
+    /// Returns the disks that take this many new bytes, each with its share of the free space.
+    fn candidates(&self, len: u64) -> Vec<(Arc<ChunkDisk>, u64)> {
         let mut disks = self.disks();
-        disks.retain(|disk| disk.free_bytes() > 0 && fits(disk));
+        disks.retain(|disk| disk.free_bytes() > 0 && fits(disk, len));
         let responds = |disk: &Arc<ChunkDisk>| !disk.health.monitor.is_hung();
         if disks.iter().any(responds) {
             disks.retain(responds);
@@ -240,9 +319,15 @@ impl ChunkDisks {
             let sharing = disks.iter().filter(|d| d.file_system == disk.file_system);
             disk.free_bytes().div_ceil(sharing.count() as u64)
         };
-        let weights: Vec<u64> = disks.iter().map(weight).collect();
-        draw(id, &weights).map(|at| disks[at].clone())
+        disks
+            .iter()
+            .map(|disk| (disk.clone(), weight(disk)))
+            .collect()
     }
+}
+
+fn fits(disk: &ChunkDisk, len: u64) -> bool {
+    disk.space().is_some_and(|space| space.available > len)
 }
 
 /// Returns an index with a probability in proportion to its weight; `None` if all weights are zero.

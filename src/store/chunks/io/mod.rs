@@ -9,8 +9,11 @@
 //!
 //! A run is the part of the reader's span in one aligned block of `run_bytes`. So all requests of a
 //! stream ask for the same runs, in whatever order they arrive.
+//!
+//! `share` makes background work yield to clients.
 
 mod history;
+pub(super) mod share;
 
 use crate::chunks::options::ChunkOptions;
 use bytes::Bytes;
@@ -19,6 +22,7 @@ use dfs_core::types::FragmentId;
 use dfs_env::{DiskFile, Env};
 use history::ReadHistory;
 use parking_lot::Mutex;
+use share::DiskShare;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -34,7 +38,8 @@ pub struct ReadPlan {
     /// The bytes of the fragment that it reads in order, perhaps through several readers. The span may
     /// extend past the fragment. Empty: each read stands alone.
     pub span: Range<u64>,
-    /// It scrubs, repairs or moves the fragment. Its reads come from the disk, and cache nothing.
+    /// It scrubs, repairs or moves the fragment. Its reads come from the disk, cache nothing,
+    /// and yield to clients.
     pub is_background: bool,
 }
 
@@ -57,6 +62,7 @@ impl ReadPlan {
 /// What the readers and writers of one disk share.
 pub(super) struct DiskIo {
     pub seeks: bool,
+    pub share: DiskShare,
     run_bytes: u64,
     history: Mutex<ReadHistory>,
     background_runs: Arc<Semaphore>,
@@ -96,6 +102,7 @@ impl DiskIo {
         }
         Arc::new(DiskIo {
             seeks,
+            share: DiskShare::new(env.clock.clone(), seeks),
             run_bytes: options.run_bytes,
             history: Mutex::new(ReadHistory::new(options.page_cache_bytes)),
             background_runs: Arc::new(Semaphore::new(BACKGROUND_RUNS_MAX)),
@@ -159,6 +166,7 @@ impl PlannedReads {
         }
         *self.last_run.lock() = Run::default();
         let mut bytes = Bytes::new();
+        let _turn = self.io.share.admit(self.plan.is_background).await;
         if self.plan.is_background {
             let Ok(_permit) = self.io.background_runs.clone().try_acquire_owned() else {
                 return;
@@ -179,13 +187,15 @@ impl PlannedReads {
     /// Reads up to `len` bytes that a client's first read may cache: headers, hashes or a whole record.
     pub async fn read(&self, file: &dyn DiskFile, at: u64, len: usize) -> io::Result<Bytes> {
         if !self.plan.is_background {
+            self.io.share.record_client();
             return file.read_at(at, len).await;
         }
         let prefetched = self.last_run.lock().slice(at, len);
-        match prefetched {
-            Some(bytes) => Ok(bytes),
-            None => file.read_once(at, len).await,
+        if let Some(bytes) = prefetched {
+            return Ok(bytes);
         }
+        let _turn = self.io.share.turn().await;
+        file.read_once(at, len).await
     }
 
     /// Like [`PlannedReads::read`], for the stored form of the bytes `plain` of the fragment.
@@ -198,6 +208,7 @@ impl PlannedReads {
     ) -> io::Result<Bytes> {
         let has_history = !self.plan.is_background && !self.io.seeks;
         if has_history && !self.io.history.lock().record(self.id, plain) {
+            self.io.share.record_client();
             return file.read_once(at, len).await;
         }
         self.read(file, at, len).await
