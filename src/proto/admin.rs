@@ -311,6 +311,20 @@ pub struct RepairInfo {
     /// Milliseconds since the last complete backfill scan started; `None`: there was none yet.
     pub counted_ms_ago: Option<u64>,
     pub running: bool,
+    /// Bytes of the missing chunks that are still to be copied, so without lost ones. An estimate
+    /// during a long scan; `None`: not counted yet.
+    pub missing_bytes: Option<u64>,
+    /// The rate of the last half minute; `None`: nothing is being copied.
+    pub bytes_per_second: Option<u64>,
+}
+
+impl RepairInfo {
+    /// Returns the seconds that the missing bytes take at the recent rate, if both are known and some
+    /// are missing.
+    pub fn remaining_seconds(&self) -> Option<u64> {
+        let bytes = self.missing_bytes.filter(|bytes| *bytes > 0)?;
+        Some(bytes.div_ceil(self.bytes_per_second.filter(|rate| *rate > 0)?))
+    }
 }
 
 /// A user that the cluster has admitted.

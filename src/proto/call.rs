@@ -45,7 +45,7 @@ pub use bulk::{
     CoalescedDigest, HeartbeatsFrom, ListAssigned, LocationsSince, ReferencedInShards, SampleLoad,
 };
 pub use ca::{CipherOfCa, ManageCa, ReissueUser, StoreCaStep};
-pub use chunk_read::{GetChunk, Inspect, WrongParity};
+pub use chunk_read::{GetChunk, GetFragments, Inspect, LocateFragments, WrongParity};
 pub use chunk_repair::{Damage, DiskLost, Losses, Missing, NameLostFiles, Referenced};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk, RelayChunk};
 pub use table::{ClientCall, PeerCall};

@@ -144,8 +144,8 @@ pub use peer::bulk::{
 };
 pub use peer::range::RangeChange;
 pub use peer::{
-    CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
-    PeerResponse, RaftMessage, RelayReport, SearchStep,
+    CheckedChunks, CheckedRecords, ChunkCheck, FragmentPlace, LogEnd, OutgoingRaftMessage,
+    PeerRequest, PeerResponse, RaftMessage, RelayReport, SearchStep,
 };
 pub use read::access::{
     AccessFor, AccessReport, Decision, PublicAction, PublicActions, TagsWithheld,

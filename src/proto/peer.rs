@@ -7,6 +7,7 @@
 //! control:        frame(PeerRequest)              frame(PeerResponse)
 //! put chunk:      frame(PutFragment) raw bytes    frame(PeerResponse)
 //! get chunk:      frame(GetFragment)              frame(Fragment) raw bytes
+//! get batch:      frame(GetFragments)             frame(Fragments) raw bytes
 //! Raft snapshot:  frame(RaftSnapshot) raw bytes   frame(PeerResponse)
 //! ```
 
@@ -322,6 +323,17 @@ pub enum PeerRequest {
     Disk(DiskRequest),
     /// Returns what is left of the receiver's copies of a chunk, corrupt ones included.
     InspectChunk(ChunkId),
+    /// Returns where the receiver's indexes have these fragments.
+    LocateFragments {
+        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
+        fragments: Vec<FragmentId>,
+    },
+    /// Reads entire packed fragments for a repair. The receiver leaves out those that it lacks, finds
+    /// corrupt, or has no time or memory for.
+    GetFragments {
+        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
+        fragments: Vec<FragmentId>,
+    },
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -402,6 +414,19 @@ pub enum PeerResponse {
     Losses(Box<ChunkResponse>),
     Disk(Box<DiskResponse>),
     Inspected(Vec<InspectedCopy>),
+    /// `None`: the responder cannot serve the fragment.
+    Located(Vec<Option<FragmentPlace>>),
+    /// Followed by the raw bytes of each, in this order.
+    Fragments(Vec<(FragmentId, FragmentHead)>),
+}
+
+/// Where a node has a fragment. It only orders reads, and may be out of date.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FragmentPlace {
+    /// Equal for the fragments of one disk.
+    pub disk: u32,
+    /// The pack and the offset in it; `None` for a file.
+    pub record: Option<(u64, u64)>,
 }
 
 /// One Raft message to a replica.
@@ -496,6 +521,8 @@ pub enum ChunkCheck {
     Read,
     /// Like [`ChunkCheck::Present`], for a caller that only counts copies: the chunk is not pinned.
     CountOnly,
+    /// Like [`ChunkCheck::Known`], for a caller that only plans a repair: the chunk is not pinned.
+    IndexOnly,
 }
 
 /// One frame of the response to `PeerRequest::RelayFragment`.

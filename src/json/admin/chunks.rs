@@ -68,6 +68,9 @@ json_view! {
         "copied_bytes": it.copied_bytes,
         "counted_ms_ago": it.counted_ms_ago,
         "running": it.running,
+        "missing_bytes": it.missing_bytes,
+        "bytes_per_second": it.bytes_per_second,
+        "remaining_seconds": it.remaining_seconds(),
     }
 }
 

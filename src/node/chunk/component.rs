@@ -19,6 +19,10 @@ use tokio::sync::{RwLock, RwLockReadGuard, Semaphore};
 
 /// Stripes that a node gathers at once. Each takes 1 to 4 MiB, depending on the code.
 const STRIPES_MAX: usize = 32;
+/// Memory for the stripes of rebuilds. They wait for turns of the disks, so reads do not share it.
+const REBUILD_BYTES_MAX: usize = 128 << 20;
+/// Batches of 8 MiB that a node reads or sends at once: enough to keep as many disks busy.
+const SERVED_BATCHES_MAX: usize = 16;
 
 /// Writes, reads and confirms chunks, on this node and on the others.
 pub(crate) struct Chunks {
@@ -50,6 +54,10 @@ pub(crate) struct Chunks {
     pub(super) copying: Mutex<BTreeSet<FragmentId>>,
     /// One permit for each stripe that is being gathered from other nodes.
     pub(super) stripe_permits: Semaphore,
+    /// One permit for each byte of the stripes of rebuilds.
+    pub(super) rebuild_memory: Semaphore,
+    /// One permit for each batch that is served to another node.
+    pub(super) batch_permits: Semaphore,
     /// Held while a parity fragment that was reported as wrong is rebuilt.
     pub(super) parity_repair_permit: Semaphore,
     /// Held shared by a request that references chunks, from checking their acting sets until it is
@@ -91,6 +99,8 @@ impl Chunks {
             bypass_trial: Semaphore::new(1),
             copying: Mutex::default(),
             stripe_permits: Semaphore::new(STRIPES_MAX),
+            rebuild_memory: Semaphore::new(REBUILD_BYTES_MAX),
+            batch_permits: Semaphore::new(SERVED_BATCHES_MAX),
             parity_repair_permit: Semaphore::new(1),
             commit_lock: RwLock::default(),
             fenced: Mutex::default(),

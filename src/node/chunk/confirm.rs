@@ -45,7 +45,7 @@ enum ConfirmPurpose {
 impl Chunks {
     /// Returns the chunk's length for each stored fragment, for a node that is about to reference
     /// them or to delete its own copy. Counts as their arrival for GC, except with
-    /// [`ChunkCheck::CountOnly`].
+    /// [`ChunkCheck::CountOnly`] and [`ChunkCheck::IndexOnly`].
     pub(crate) async fn confirm_locally(
         &self,
         fragments: Vec<FragmentId>,
@@ -53,14 +53,16 @@ impl Chunks {
     ) -> Result<Vec<Option<u64>>> {
         self.storage.chunk_store().ensure_responsive()?;
         let mut pins = Vec::new();
-        if check != ChunkCheck::CountOnly {
+        if !matches!(check, ChunkCheck::CountOnly | ChunkCheck::IndexOnly) {
             for fragment in &fragments {
                 pins.push(self.pins.pin(*fragment).await);
             }
         }
         let mut stored = Vec::with_capacity(fragments.len());
         match check {
-            ChunkCheck::Known => stored = self.storage.chunk_store().have_many(fragments).await?,
+            ChunkCheck::Known | ChunkCheck::IndexOnly => {
+                stored = self.storage.chunk_store().have_many(fragments).await?;
+            }
             ChunkCheck::Present | ChunkCheck::CountOnly => {
                 for fragment in fragments {
                     stored.push(self.storage.chunk_store().confirm_present(fragment).await?);

@@ -1,25 +1,31 @@
 //! Makes a missing or corrupt fragment durable on this node: copies it from a node that has it, or
-//! else rebuilds it from k others. Called by `repair` and for confirmations.
+//! else rebuilds it from k others. Called by `repair` and for confirmations. `batch` copies many
+//! packed fragments at once.
 //!
 //! If too few intact copies are left, `assemble` uses the corrupt ones: `inspect` finds what is left
 //! of them, and `plan` chooses the sources.
 
 mod assemble;
+mod batch;
 mod inspect;
 mod plan;
 
 use crate::chunk::component::Chunks;
 use crate::chunk::forward::{STALL_TIMEOUT, with_timeout};
-use crate::chunk::handoff::{ChunkContent, ReplicaSource};
+use crate::chunk::gather::REPAIR_BLOCK_BYTES_MAX;
+use crate::chunk::pins::ChunkPin;
+use crate::chunk::quorum::Holder;
 use crate::chunk::search::{FIND_TIMEOUT, FragmentSearch};
-use crate::chunk::slices::SliceReader;
+use crate::chunk::slices::receive_exactly;
 use crate::chunk::write::ensure_valid;
+use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{FragmentId, FragmentLayout, NodeId};
+use dfs_core::types::{Compression, FragmentId, FragmentLayout, NodeId};
 use dfs_net::Stream;
 use dfs_proto::call::{self, FragmentHead, PeerCall};
-use dfs_store::chunks::FragmentTrailer;
-use futures::future::BoxFuture;
+use dfs_store::chunks::{DiskWriter, FragmentTrailer, Reservation};
+use futures::future::{BoxFuture, try_join};
+use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) use crate::chunk::search::{Absence, is_lost};
@@ -106,12 +112,9 @@ impl Chunks {
         let Some(first) = search.gather(fragment.index, 0, len).await else {
             return Ok(false);
         };
-        let content = ChunkContent {
-            len: search.chunk_len,
-            compression: first.compression,
-            source: ReplicaSource::Stream,
-        };
-        let (_pin, mut writer) = self.begin_write(fragment, &content).await?;
+        let disk = self.storage.chunk_store().reserve(len.into());
+        let opening = self.begin_repair(&disk, fragment, search.chunk_len, first.compression);
+        let (_pin, mut writer) = opening.await?;
         let mut written = first.bytes.len() as u32;
         writer.write(first.bytes).await?;
         while written < len {
@@ -126,7 +129,23 @@ impl Chunks {
         Ok(true)
     }
 
-    /// Copies a fragment of a chunk of `chunk_len` bytes from one node.
+    /// Like [`Chunks::begin_write`], for a write that yields to clients.
+    async fn begin_repair(
+        &self,
+        disk: &Reservation,
+        fragment: FragmentId,
+        chunk_len: u32,
+        compression: Compression,
+    ) -> Result<(ChunkPin, DiskWriter)> {
+        let pin = self.pins.pin(fragment).await;
+        self.storage.ensure_free_space()?;
+        let store = self.storage.chunk_store();
+        let opening = store.begin_repair(disk, fragment, chunk_len.into(), compression);
+        Ok((pin, opening.await?))
+    }
+
+    /// Copies a fragment of a chunk of `chunk_len` bytes from one node, and returns once it is verified
+    /// and durable. Each block is a request, so no stream stays unread while a disk yields to clients.
     pub(super) async fn fetch_from(
         &self,
         node: NodeId,
@@ -134,32 +153,48 @@ impl Chunks {
         chunk_len: u32,
     ) -> Result<()> {
         ensure_valid(fragment, chunk_len)?;
-        self.ensure_worth_dialling(node)?;
         let len = fragment_len(fragment, chunk_len);
+        let block_at = |offset: u32| {
+            let end = len.min(offset + REPAIR_BLOCK_BYTES_MAX);
+            Box::pin(self.fetch_range((node, fragment), offset..end))
+        };
+        let (head, mut block) = block_at(0).await?;
+        let trailer = FragmentTrailer::decode(fragment, chunk_len.into(), &head.trailer)?;
+        let disk = self.storage.chunk_store().reserve(len.into());
+        let opening = self.begin_repair(&disk, fragment, chunk_len, head.compression);
+        let (_pin, mut writer) = opening.await?;
+        let mut received = block.len() as u32;
+        while received < len {
+            let ((_, next), ()) = try_join(block_at(received), writer.write(block)).await?;
+            received += next.len() as u32;
+            block = next;
+        }
+        writer.write(block).await?;
+        writer.finish_with(trailer).await
+    }
+
+    /// Receives a range of a fragment from another node, for a repair.
+    pub(super) async fn fetch_range(
+        &self,
+        (node, fragment): Holder,
+        range: Range<u32>,
+    ) -> Result<(FragmentHead, Bytes)> {
+        let len = range.end - range.start;
         let request = call::GetChunk {
             fragment,
-            offset: 0,
+            offset: range.start,
             len,
             is_repair: true,
         };
-        let peers = self.cluster.peers();
-        let opened = with_timeout(peers.with_round_trips(STALL_TIMEOUT), peers.open(node)).await;
-        if opened.is_err() {
-            self.repair_queue
-                .mark_unreachable(node, self.env.clock.now());
-        }
-        let mut stream = opened?;
-        let stall_timeout = stream.set_stall_timeout(FIND_TIMEOUT);
-        stream.send_frame(&request.encode()).await?;
+        let mut stream = self.open_to_source(node).await?;
         let asked = self.env.clock.now();
-        let frame = match stream.recv_response().await {
+        let frame = match self.ask_source(&mut stream, request.encode()).await {
             // Breaking off a stream also discards what its receiver has not read yet.
             Err(error) if self.env.clock.now().saturating_sub(asked) < FIND_TIMEOUT => {
                 return Err(self.explain_broken_transfer(node, fragment, error).await);
             }
             frame => frame?,
         };
-        stream.set_stall_timeout(stall_timeout);
         let head = call::GetChunk::decode_response(&frame)?;
         if head.len != len {
             return Err(Error::failed(format!(
@@ -167,34 +202,31 @@ impl Chunks {
                 head.len
             )));
         }
-        match self.store_response(fragment, chunk_len, head, stream).await {
-            Err(error) if error.code != Code::NoSpace && !is_lost(&error) => {
-                Err(self.explain_broken_transfer(node, fragment, error).await)
-            }
-            stored => stored,
+        match receive_exactly(&mut stream, len as usize).await {
+            Ok(bytes) => Ok((head, bytes)),
+            Err(error) => Err(self.explain_broken_transfer(node, fragment, error).await),
         }
     }
 
-    /// Receives an entire fragment, and returns once it is verified and durable.
-    async fn store_response(
-        &self,
-        fragment: FragmentId,
-        chunk_len: u32,
-        head: FragmentHead,
-        mut stream: Stream,
-    ) -> Result<()> {
-        let trailer = FragmentTrailer::decode(fragment, chunk_len.into(), &head.trailer)?;
-        let content = ChunkContent {
-            len: chunk_len,
-            compression: head.compression,
-            source: ReplicaSource::Stream,
-        };
-        let (_pin, mut writer) = self.begin_write(fragment, &content).await?;
-        let mut slices = SliceReader::new(head.len);
-        while let Some(slice) = slices.next(&mut stream).await? {
-            writer.write(slice).await?;
+    async fn open_to_source(&self, node: NodeId) -> Result<Stream> {
+        self.ensure_worth_dialling(node)?;
+        let peers = self.cluster.peers();
+        let opened = with_timeout(peers.with_round_trips(STALL_TIMEOUT), peers.open(node)).await;
+        if opened.is_err() {
+            self.repair_queue
+                .mark_unreachable(node, self.env.clock.now());
         }
-        writer.finish_with(trailer).await
+        opened
+    }
+
+    /// Sends a request, and returns the frame that precedes the bytes.
+    async fn ask_source(&self, stream: &mut Stream, request: Vec<u8>) -> Result<Bytes> {
+        let timeout = self.cluster.peers().with_round_trips(FIND_TIMEOUT);
+        let stall_timeout = stream.set_stall_timeout(timeout);
+        stream.send_frame(&request).await?;
+        let frame = stream.recv_response().await?;
+        stream.set_stall_timeout(stall_timeout);
+        Ok(frame)
     }
 
     /// A node that finds its copy corrupt while it sends it can only break off the stream. Returns
@@ -261,6 +293,7 @@ impl Chunks {
     }
 }
 
-fn fragment_len(fragment: FragmentId, chunk_len: u32) -> u32 {
+/// Returns the uncompressed bytes of a fragment of a chunk of `chunk_len` bytes.
+pub(crate) fn fragment_len(fragment: FragmentId, chunk_len: u32) -> u32 {
     FragmentLayout::new(fragment.chunk.redundancy, chunk_len).fragment_len(fragment.index)
 }

@@ -9,12 +9,14 @@ use crate::chunk::erasure::stripe::{Block, Stripe};
 use crate::chunk::forward::with_timeout;
 use crate::chunk::quorum::Holder;
 use crate::chunk::search::{FIND_TIMEOUT, FragmentSearch};
+use crate::chunk::slices::receive_exactly;
+use crate::chunk::turns::REPAIR_WAIT_MAX;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{Compression, FragmentId};
 use dfs_proto::call::{self, PeerCall};
-use dfs_store::chunks::{FragmentTrailer, Outboard, ReadPlan, aligned_buffer};
+use dfs_store::chunks::{FragmentTrailer, Outboard, ReadPlan};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +25,9 @@ use std::time::Duration;
 const BLOCK_BYTES_MAX: u32 = 512 << 10;
 /// Most bytes of the k blocks of a stripe.
 const STRIPE_BYTES_MAX: u32 = 4 << 20;
+/// The same two for a repair. Its block is one run of a hard disk.
+pub(super) const REPAIR_BLOCK_BYTES_MAX: u32 = 4 << 20;
+const REPAIR_STRIPE_BYTES_MAX: u32 = 32 << 20;
 /// Stall timeout of the first attempt with a holder: half of a client's, which thus need not fail over.
 const FIRST_TRY_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -61,15 +66,17 @@ impl FragmentSearch {
     ) -> Option<FragmentBlock> {
         let code = self.chunk.redundancy;
         let group = GROUP_BYTES as u32;
-        let share = STRIPE_BYTES_MAX / u32::from(code.data) / group * group;
+        let (block_max, stripe_max) = if self.is_repair {
+            (REPAIR_BLOCK_BYTES_MAX, REPAIR_STRIPE_BYTES_MAX)
+        } else {
+            (BLOCK_BYTES_MAX, STRIPE_BYTES_MAX)
+        };
+        let share = stripe_max / u32::from(code.data) / group * group;
         let stripe = Stripe {
             code,
             chunk_len: self.chunk_len,
             offset,
-            len: len_max
-                .min(share)
-                .min(BLOCK_BYTES_MAX)
-                .next_multiple_of(group),
+            len: len_max.min(share).min(block_max).next_multiple_of(group),
         };
         let wanted = self.chunk.fragment(index);
         // Each round drops a holder or finds a new one.
@@ -96,7 +103,12 @@ impl FragmentSearch {
 
     async fn try_sources(&mut self, sources: &[Holder], stripe: Stripe, wanted: u8) -> Attempt {
         let chunks = self.chunks.clone();
-        let _permit = chunks.stripe_permits.acquire().await;
+        let _permit = if self.is_repair {
+            let bytes = stripe.len * sources.len() as u32;
+            chunks.rebuild_memory.acquire_many(bytes).await
+        } else {
+            chunks.stripe_permits.acquire().await
+        };
         let Some(read) = self.read_blocks(sources, stripe).await else {
             return Attempt::HolderDropped;
         };
@@ -208,34 +220,31 @@ impl Chunks {
         let (node, fragment) = holder;
         if node == self.local.id {
             let read = self.read_local_block(fragment, stripe, is_repair);
+            let timeout = if is_repair { REPAIR_WAIT_MAX } else { timeout };
             let read = with_timeout(timeout, read).await;
             return read.inspect_err(|error| self.queue_unreadable(fragment, error));
         }
         let range = stripe.range_in(fragment.index);
-        let request = call::GetChunk {
-            fragment,
-            offset: range.start,
-            len: range.end - range.start,
-            is_repair,
+        let (head, bytes) = if is_repair {
+            self.fetch_range(holder, range).await?
+        } else {
+            let request = call::GetChunk {
+                fragment,
+                offset: range.start,
+                len: range.end - range.start,
+                is_repair,
+            };
+            let peers = self.cluster.peers();
+            let timeout = peers.with_round_trips(timeout);
+            let mut stream = with_timeout(timeout, peers.open(node)).await?;
+            stream.set_stall_timeout(timeout);
+            stream.send_frame(&request.encode()).await?;
+            let head = call::GetChunk::decode_response(&stream.recv_response().await?)?;
+            (head, receive_exactly(&mut stream, range.len()).await?)
         };
-        let peers = self.cluster.peers();
-        let timeout = peers.with_round_trips(timeout);
-        let mut stream = with_timeout(timeout, peers.open(node)).await?;
-        stream.set_stall_timeout(timeout);
-        stream.send_frame(&request.encode()).await?;
-        let head = call::GetChunk::decode_response(&stream.recv_response().await?)?;
         let trailer = FragmentTrailer::decode(fragment, stripe.chunk_len.into(), &head.trailer)?;
-        let mut bytes = aligned_buffer(range.len());
-        while bytes.len() < range.len() {
-            let missing = range.len() - bytes.len();
-            if stream.recv_into(&mut bytes, missing).await? == 0 {
-                return Err(Error::unavailable(format!(
-                    "node {node} ended a fragment early"
-                )));
-            }
-        }
         Ok(HeldBlock {
-            bytes: bytes.freeze(),
+            bytes,
             trailer,
             compression: head.compression,
         })

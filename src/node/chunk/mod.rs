@@ -7,6 +7,7 @@
 //!   which `unresponsive` detects.
 //! - `read`: serves local fragments; `coded_range`: any range of an erasure-coded chunk.
 //! - `fetch`: copies or rebuilds a fragment; `search`: finds its sources; `gather`: decodes from them.
+//! - `turns`: reports progress while the reads of a repair yield to clients.
 //! - `erasure`: the Reed-Solomon codec.
 //! - `confirm`: checks which nodes store a chunk; `add_copies`: adds those that a commit lacks.
 //! - `survey`: asks nodes which fragments they store, for repair and `fsck`.
@@ -33,5 +34,6 @@ mod search;
 mod slices;
 mod state;
 pub(crate) mod survey;
+mod turns;
 mod unresponsive;
 pub(crate) mod write;

@@ -4,6 +4,7 @@
 use crate::caller::{Caller, local_failure_as_unavailable};
 use crate::chunk::coded_range::CodedRangeReader;
 use crate::chunk::component::Chunks;
+use crate::chunk::turns::wait_for_turns;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Invalid, Reason, Result};
@@ -199,6 +200,7 @@ impl Chunks {
     ) -> Result<Option<Code>> {
         let failed = |error| receiver.failure(error);
         let fragment = read.fragment;
+        let is_repair = read.plan.is_background;
         let piece_bytes_max = match wait_for_budget(stream, read.len()).await {
             Ok(piece_bytes_max) => piece_bytes_max,
             Err(error) => return send_rejection(stream, error.code, &failed(error)).await,
@@ -220,7 +222,14 @@ impl Chunks {
             let first = pieces.next().await?;
             Ok((head, pieces, first))
         };
-        let (head, mut pieces, mut piece) = match first.await {
+        let first = if is_repair {
+            wait_for_turns(stream, Box::pin(first))
+                .await
+                .and_then(|read| read)
+        } else {
+            first.await
+        };
+        let (head, mut pieces, mut piece) = match first {
             Ok(opened) => opened,
             Err(error) => {
                 self.queue_unreadable(fragment, &error);

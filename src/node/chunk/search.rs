@@ -278,7 +278,12 @@ impl Chunks {
         }
         let request = call::PinChunks {
             fragments: chunk.fragments().collect(),
-            check: ChunkCheck::CountOnly,
+            // A repair reads the fragments next, which checks the disk.
+            check: if is_repair {
+                ChunkCheck::IndexOnly
+            } else {
+                ChunkCheck::CountOnly
+            },
         };
         let lengths = self.cluster.peers().call(node, request, FIND_TIMEOUT).await;
         if lengths.is_err() {

@@ -69,3 +69,18 @@ impl SliceReader {
         Ok(Some(self.buffer.split().freeze()))
     }
 }
+
+/// Receives exactly `len` bytes of a fragment from another node, into one buffer.
+///
+/// # Errors
+/// `unavailable` if the stream ends early or stalls.
+pub(super) async fn receive_exactly(stream: &mut Stream, len: usize) -> Result<Bytes> {
+    let mut bytes = aligned_buffer(len);
+    while bytes.len() < len {
+        let missing = len - bytes.len();
+        if stream.recv_into(&mut bytes, missing).await? == 0 {
+            return Err(Error::unavailable("a node ended a fragment early"));
+        }
+    }
+    Ok(bytes.freeze())
+}

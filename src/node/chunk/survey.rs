@@ -64,7 +64,7 @@ impl ChunkSurvey {
 
 impl Chunks {
     /// Asks all nodes of these surveys concurrently, and records their responses. The nodes keep the
-    /// fragments for the grace period, except with [`ChunkCheck::CountOnly`].
+    /// fragments for the grace period, as [`Chunks::confirm_locally`] says.
     pub(crate) async fn survey(&self, surveys: &mut [ChunkSurvey], check: ChunkCheck) {
         let mut by_node: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
         for (at, survey) in surveys.iter().enumerate() {

@@ -17,14 +17,17 @@
 //! cannot be queried, the chunk counts as missing instead.
 //!
 //! - `scan`: the result of a scan, and the time of the next one.
-//! - `restore`: fetches the missing fragments, in the order of `backlog`.
+//! - `restore`: fetches the missing fragments, in the order of `backlog`, as the `jobs` of all disks.
+//! - `estimate`: counts ahead of a long scan, for the remaining time.
 //! - `handoff`: has other nodes store those for which there is no space, as `coverage` decides.
 //! - `queue`: repairs single fragments between scans; `excess`: deletes those that belong elsewhere.
 
 mod backlog;
 mod coverage;
+mod estimate;
 mod excess;
 mod handoff;
+mod jobs;
 mod queue;
 mod restore;
 mod scan;
@@ -134,7 +137,11 @@ impl Worker for BackfillWorker {
         if !topology_changed {
             scan.backlog = std::mem::take(&mut self.backlog);
         }
-        let result = repair.run_backfill_scan(&topology, &mut scan).await;
+        let result = tokio::select! {
+            biased;
+            result = repair.run_backfill_scan(&topology, &mut scan) => result,
+            never = repair.estimate_if_long(topology.epoch) => match never {},
+        };
         self.backlog = scan.backlog.for_next_scan();
         repair.backfill.lock().running = false;
         self.unfinished = (result.is_err() || !scan.is_clean()).then_some(reach);
@@ -236,6 +243,9 @@ impl Repair {
                 }
             }
         }
+        if failed.is_none() {
+            self.backfill.lock().missing_bytes = Some(scan.missing_bytes + scan.backlog.bytes());
+        }
         self.fetch_backlog(topology, scan, true).await?;
         if let Some(error) = failed {
             // Excess replicas can still be deleted, because that needs only the acting sets and not
@@ -251,6 +261,7 @@ impl Repair {
             let mut progress = self.backfill.lock();
             progress.wanted = scan.wanted.count();
             progress.missing = scan.missing;
+            progress.missing_bytes = Some(scan.missing_bytes);
             progress.misplaced = misplaced;
             progress.lost = scan.lost;
             progress.unavailable = scan.unavailable;

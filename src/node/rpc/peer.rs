@@ -89,6 +89,9 @@ async fn respond(
             };
             Box::pin(node.chunks.serve_to_peer(request, stream)).await
         }
+        PeerRequest::GetFragments { fragments } => {
+            Box::pin(node.chunks.serve_batch(fragments, stream)).await
+        }
         PeerRequest::RaftSnapshot {
             group,
             from: _,
@@ -189,6 +192,9 @@ impl Node {
             )),
             PeerRequest::PinFragments { fragments, check } => Ok(PeerResponse::Pinned(
                 self.chunks.confirm_locally(fragments, check).await?,
+            )),
+            PeerRequest::LocateFragments { fragments } => Ok(PeerResponse::Located(
+                self.chunks.locate_locally(&fragments).await?,
             )),
             PeerRequest::CopyFragment {
                 fragment,
@@ -434,6 +440,7 @@ impl Node {
             PeerRequest::PutFragment { .. }
             | PeerRequest::RelayFragment { .. }
             | PeerRequest::GetFragment { .. }
+            | PeerRequest::GetFragments { .. }
             | PeerRequest::RaftSnapshot { .. } => {
                 unreachable!("requests with raw bytes are handled by the caller")
             }

@@ -275,6 +275,8 @@ mod tests {
                     excess: 0,
                     copied: 0,
                     copied_bytes: 0,
+                    missing_bytes: None,
+                    bytes_per_second: None,
                     counted_ms_ago: Some(5_000),
                     running: false,
                 };

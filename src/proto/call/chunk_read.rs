@@ -2,7 +2,7 @@
 
 use crate::call::table::{PeerCall, calls};
 use crate::peer::inspection::InspectedCopy;
-use crate::peer::{FragmentHead, PeerRequest, PeerResponse};
+use crate::peer::{FragmentHead, FragmentPlace, PeerRequest, PeerResponse};
 use dfs_core::types::{ChunkId, FragmentId};
 
 calls! {
@@ -14,6 +14,14 @@ calls! {
     GetChunk { fragment: FragmentId, offset: u32, len: u32, is_repair: bool }
         as GetFragment { fragment, offset, len, is_repair }
         -> FragmentHead { Fragment(head) => head }
+
+    /// Returns where the receiver has each fragment.
+    LocateFragments { fragments: Vec<FragmentId> }
+        -> Vec<Option<FragmentPlace>> { Located(places) => places }
+
+    /// Reads entire packed fragments. The bytes of those that the response names follow it.
+    GetFragments { fragments: Vec<FragmentId> }
+        -> Vec<(FragmentId, FragmentHead)> { Fragments(heads) => heads }
 
     /// Has the receiver rebuild a parity fragment that does not match its chunk.
     WrongParity { fragment: FragmentId, chunk_len: u32 } as WrongParity(fragment, chunk_len)

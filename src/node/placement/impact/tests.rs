@@ -53,6 +53,8 @@ fn heartbeat(node: NodeId) -> NodeHeartbeat {
             excess: 0,
             copied: 0,
             copied_bytes: 0,
+            missing_bytes: None,
+            bytes_per_second: None,
             counted_ms_ago: Some(1),
             running: false,
         }),

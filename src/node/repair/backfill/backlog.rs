@@ -6,6 +6,7 @@
 //! **postpones** less endangered ones to the next scan. That scan does not postpone the most endangered of
 //! those again, so there is at most one scan for each priority, and none starves.
 
+use crate::chunk::fetch::fragment_len;
 use crate::chunk::survey::ChunkSurvey;
 use dfs_core::types::FragmentId;
 use std::collections::BTreeMap;
@@ -73,6 +74,17 @@ impl Backlog {
     pub fn count(&self) -> u64 {
         let priorities = self.batch.values().map(|(priority, _)| *priority);
         priorities.filter(|it| *it != Priority::HandedOff).count() as u64
+    }
+
+    /// Returns the bytes of those fragments.
+    pub fn bytes(&self) -> u64 {
+        let missing = self
+            .batch
+            .iter()
+            .filter(|(_, it)| it.0 != Priority::HandedOff);
+        missing
+            .map(|(id, (_, len))| u64::from(fragment_len(*id, *len)))
+            .sum()
     }
 
     /// Returns whether the batch must be fetched before the scan continues.

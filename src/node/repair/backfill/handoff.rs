@@ -11,10 +11,11 @@ use crate::chunk::survey::ChunkSurvey;
 use crate::cluster::view::ClusterState;
 use crate::repair::backfill::backlog::Priority;
 use crate::repair::backfill::coverage::Coverage;
+use crate::repair::backfill::jobs::Missing;
 use crate::repair::backfill::scan::BackfillScan;
 use crate::repair::component::Repair;
 use dfs_core::error::Code;
-use dfs_core::types::{FragmentId, NodeId};
+use dfs_core::types::NodeId;
 use dfs_proto::ChunkCheck;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -25,9 +26,6 @@ use std::time::Duration;
 const COPY_CONCURRENCY: usize = 8;
 /// Time for a handoff node to copy or rebuild one fragment, also on a busy hard disk.
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A fragment that belongs on this node, with the length of its chunk.
-type Missing = (FragmentId, u32);
 
 impl Repair {
     /// Returns whether a scan must look for missing fragments on the handoff nodes.
@@ -73,14 +71,15 @@ impl Repair {
             surveys[at] = survey;
             scan.moved += 1;
             scan.backlog.record_restored(priority);
-            self.backfill.record_fetch(fragment, len);
+            self.backfill
+                .record_fetch((fragment, len), self.env.clock.now());
         }
         let mut lost = Vec::new();
         for ((fragment, len), survey) in rejected.into_iter().zip(&surveys) {
             if Coverage::of(&view, survey).covers(self.local.id, fragment) {
                 scan.record_misplaced(fragment, len);
                 if priority != Priority::HandedOff {
-                    self.backfill.record_handoff();
+                    self.backfill.record_handoff((fragment, len));
                 }
             } else if survey.is_readable() || changed.contains(&(fragment, len)) {
                 scan.record_missing(fragment, len, Absence::Temporary);

@@ -10,6 +10,7 @@ use dfs_core::types::FragmentId;
 use dfs_proto::{ChunkCheck, call};
 use dfs_ring::nodes_of;
 use dfs_shard::schema::command::CHUNK_PIN_MS;
+use futures::{StreamExt, stream};
 use std::time::Duration;
 
 /// An unreferenced corrupt copy is kept for this long after its last use. A request that confirmed
@@ -28,6 +29,9 @@ const LOSS_CHECK_DELAY: Duration = Duration::from_millis(500);
 
 const SUSPECT_JITTER_MS: u64 = 2_000;
 
+/// Queued fragments that are fetched at once, so that they share syncs and turns of the disks.
+const QUEUE_CONCURRENCY: usize = 8;
+
 /// Timeout for sending a repair hint.
 const HINT_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -35,35 +39,39 @@ impl Repair {
     /// Fetches the queued fragments that are due.
     pub(super) async fn drain_repair_queue(&self) {
         let now = self.env.clock.now();
-        for fragment in self.chunks.repair_queue().take_due(now) {
-            // A read can overtake the last copy of a write. A fetch would then transfer it twice.
-            // Scans do not wait, so a stalled write cannot prevent the repair.
-            if self.chunks.pins().is_pinned(&fragment) {
-                self.chunks.repair_queue().on_hint(vec![fragment], now);
-                continue;
-            }
-            match self.fetch_queued_fragment(fragment).await {
-                Ok(()) => {}
-                // A scan hands the fragment off, and fetches it once there is space.
-                Err(error) if error.code == Code::NoSpace => {
-                    if self.storage.chunk_store().is_quarantined(fragment) {
-                        self.schedule_suspect_recheck(fragment);
-                    } else {
-                        self.chunks.repair_queue().request_scan();
-                    }
+        let due = stream::iter(self.chunks.repair_queue().take_due(now));
+        let fetch = |fragment| self.repair_queued(fragment, now);
+        due.for_each_concurrent(QUEUE_CONCURRENCY, fetch).await;
+    }
+
+    async fn repair_queued(&self, fragment: FragmentId, now: Duration) {
+        // A read can overtake the last copy of a write. A fetch would then transfer it twice.
+        // Scans do not wait, so a stalled write cannot prevent the repair.
+        if self.chunks.pins().is_pinned(&fragment) {
+            self.chunks.repair_queue().on_hint(vec![fragment], now);
+            return;
+        }
+        match self.fetch_queued_fragment(fragment).await {
+            Ok(()) => {}
+            // A scan hands the fragment off, and fetches it once there is space.
+            Err(error) if error.code == Code::NoSpace => {
+                if self.storage.chunk_store().is_quarantined(fragment) {
+                    self.schedule_suspect_recheck(fragment);
+                } else {
+                    self.chunks.repair_queue().request_scan();
                 }
-                // The scans retry it. Each makes the other owners queue their corrupt copies, which
-                // must not start further scans.
-                Err(_) if self.unreadable_chunks().lost.contains(&fragment) => {}
-                Err(error) => {
-                    tracing::debug!(%fragment, %error, "cannot replace a corrupt or missing copy");
-                    // While a scan has chunks missing, the owners may keep queuing each other.
-                    let is_first = self.backfill.lock().missing == 0;
-                    if is_first && is_lost(&error) {
-                        self.schedule_suspect_check(fragment, now + LOSS_CHECK_DELAY)
-                    } else {
-                        self.schedule_suspect_recheck(fragment)
-                    }
+            }
+            // The scans retry it. Each makes the other owners queue their corrupt copies, which
+            // must not start further scans.
+            Err(_) if self.unreadable_chunks().lost.contains(&fragment) => {}
+            Err(error) => {
+                tracing::debug!(%fragment, %error, "cannot replace a corrupt or missing copy");
+                // While a scan has chunks missing, the owners may keep queuing each other.
+                let is_first = self.backfill.lock().missing == 0;
+                if is_first && is_lost(&error) {
+                    self.schedule_suspect_check(fragment, now + LOSS_CHECK_DELAY)
+                } else {
+                    self.schedule_suspect_recheck(fragment)
                 }
             }
         }
@@ -161,7 +169,8 @@ impl Repair {
                     let len = lengths.first().copied().flatten();
                     if let Some(len) = len.and_then(|len| u32::try_from(len).ok()) {
                         self.chunks.fetch(fragment, len).await?;
-                        self.backfill.record_fetch(fragment, len);
+                        self.backfill
+                            .record_fetch((fragment, len), self.env.clock.now());
                         return Ok(());
                     }
                 }
@@ -171,7 +180,8 @@ impl Repair {
         if self.storage.chunk_store().is_quarantined(fragment)
             && let Some(len) = self.chunks.assemble(fragment).await?
         {
-            self.backfill.record_fetch(fragment, len);
+            self.backfill
+                .record_fetch((fragment, len), self.env.clock.now());
             return Ok(());
         }
         Err(last)

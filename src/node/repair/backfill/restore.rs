@@ -7,22 +7,34 @@
 use crate::chunk::fetch::Absence;
 use crate::chunk::survey::ChunkSurvey;
 use crate::repair::backfill::backlog::Priority;
+use crate::repair::backfill::jobs::{self, Job, Missing};
 use crate::repair::backfill::scan::BackfillScan;
 use crate::repair::component::Repair;
 use crate::repair::gc::ReferenceSource;
 use crate::repair::topology::ScanTopology;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::FragmentId;
 use dfs_proto::ChunkCheck;
-use futures::{StreamExt, stream};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use std::collections::VecDeque;
+use std::time::Duration;
 
-/// Concurrent fetches: enough to keep several nodes busy, and few enough to leave capacity for user
-/// requests.
-const FETCH_CONCURRENCY: usize = 4;
-/// After this many fetches, a scan checks the topology and sends the pending repair hints.
-const FETCHES_PER_ROUND: usize = 256;
+/// A round starts no further job after this time, or after this many failures. The scan then handles
+/// the failures, and sends the pending repair hints.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(10);
+const ROUND_FAILURES_MAX: usize = 256;
 /// Chunks that are surveyed together. It bounds the memory of a survey.
 const SURVEYED_CHUNKS_MAX: usize = 1_024;
+
+/// What a job has done about one fragment.
+enum Outcome {
+    /// It is verified and durable.
+    Restored,
+    /// Its batch did not bring it, so it needs a job of its own.
+    Undelivered,
+    Failed(Absence, Error),
+}
 
 impl Repair {
     /// Counts fragments that belong on this node, each given with its chunk's length, and adds the
@@ -87,7 +99,7 @@ impl Repair {
             ));
         }
         self.chunks
-            .survey(&mut surveys, ChunkCheck::CountOnly)
+            .survey(&mut surveys, ChunkCheck::IndexOnly)
             .await;
         let now = self.env.clock.now();
         for ((fragment, len), survey) in missing.iter().zip(&surveys) {
@@ -147,49 +159,108 @@ impl Repair {
                 scan.record_postponed(priority, &fragments);
                 continue;
             }
-            for part in fragments.chunks(FETCHES_PER_ROUND) {
+            self.ensure_scan_topology(topology)?;
+            let sources = if self.storage.ensure_chunk_space().is_ok() {
+                self.chunks.locate_sources(&fragments).await
+            } else {
+                vec![None; fragments.len()]
+            };
+            let mut jobs = jobs::plan(fragments, sources);
+            while !jobs.is_empty() {
                 self.ensure_scan_topology(topology)?;
-                // Some may have arrived while they waited in the backlog.
-                let missing = self.filter_missing(part).await?;
-                self.fetch_fragments(missing, priority, scan).await;
+                let failed = self.run_round(&mut jobs, topology, priority, scan).await;
+                self.handle_failures(failed, priority, scan).await;
                 self.send_repair_hints().await;
             }
         }
         Ok(())
     }
 
-    async fn fetch_fragments(
+    /// Runs the first jobs, as many at once as the disks can take, and returns the failures. It waits
+    /// for nothing but the jobs, because one that is not polled may keep a disk's turn.
+    async fn run_round(
         &self,
-        fragments: Vec<(FragmentId, u32)>,
+        jobs: &mut VecDeque<Job>,
+        topology: &ScanTopology,
+        priority: Priority,
+        scan: &mut BackfillScan,
+    ) -> Vec<(Missing, Absence, Error)> {
+        let deadline = self.env.clock.now() + ROUND_TIME_MAX;
+        let in_flight_max = jobs::in_flight_bytes_max(self.storage.chunk_store().writable_count());
+        let mut in_flight = 0;
+        let mut running = FuturesUnordered::new();
+        let mut failed = Vec::new();
+        loop {
+            let may_start = self.env.clock.now() < deadline
+                && failed.len() < ROUND_FAILURES_MAX
+                && self.ensure_scan_topology(topology).is_ok();
+            while may_start
+                && in_flight < in_flight_max
+                && let Some(job) = jobs.pop_front()
+            {
+                in_flight += job.cost();
+                running.push(async move { (job.cost(), self.run_job(&job).await) });
+            }
+            let Some((cost, outcomes)) = running.next().await else {
+                return failed;
+            };
+            in_flight -= cost;
+            let now = self.env.clock.now();
+            for (missing, outcome) in outcomes {
+                match outcome {
+                    Outcome::Restored => {
+                        scan.moved += 1;
+                        scan.backlog.record_restored(priority);
+                        let was_misplaced = priority == Priority::HandedOff;
+                        self.backfill.record_scan_fetch(missing, was_misplaced, now);
+                    }
+                    Outcome::Undelivered => jobs.push_back(Job::single(missing)),
+                    Outcome::Failed(absence, error) => failed.push((missing, absence, error)),
+                }
+            }
+        }
+    }
+
+    async fn run_job(&self, job: &Job) -> Vec<(Missing, Outcome)> {
+        // Some may have arrived while they waited in the backlog.
+        let missing = self.filter_missing(&job.fragments).await;
+        let missing = missing.unwrap_or_else(|_| job.fragments.clone());
+        let mut delivered = None;
+        if let Some(node) = job.source.filter(|_| !missing.is_empty()) {
+            delivered = Some(self.chunks.fetch_batch(node, &missing).await);
+        }
+        let mut outcomes = Vec::with_capacity(missing.len());
+        for (fragment, len) in missing {
+            let outcome = match &delivered {
+                Some(delivered) if delivered.contains(&fragment) => Outcome::Restored,
+                Some(_) => Outcome::Undelivered,
+                None => match self.chunks.fetch_or_classify(fragment, len).await {
+                    Ok(()) => Outcome::Restored,
+                    Err((absence, error)) => Outcome::Failed(absence, error),
+                },
+            };
+            outcomes.push(((fragment, len), outcome));
+        }
+        outcomes
+    }
+
+    /// Hands off the fragments for which there is no space, and counts the others.
+    async fn handle_failures(
+        &self,
+        failed: Vec<(Missing, Absence, Error)>,
         priority: Priority,
         scan: &mut BackfillScan,
     ) {
-        let mut fetches = stream::iter(fragments)
-            .map(|(fragment, len)| async move {
-                (
-                    fragment,
-                    len,
-                    self.chunks.fetch_or_classify(fragment, len).await,
-                )
-            })
-            .buffer_unordered(FETCH_CONCURRENCY);
         let mut lost = Vec::new();
         let mut rejected = Vec::new();
-        while let Some((fragment, len, fetched)) = fetches.next().await {
-            match fetched {
-                Ok(()) => {
-                    scan.moved += 1;
-                    scan.backlog.record_restored(priority);
-                    let was_misplaced = priority == Priority::HandedOff;
-                    self.backfill
-                        .record_scan_fetch(fragment, len, was_misplaced);
-                }
-                Err((_, error)) if error.code == Code::NoSpace => rejected.push((fragment, len)),
-                Err((Absence::Lost, _)) => lost.push((fragment, len)),
-                Err((absence, error)) => {
-                    scan.record_missing(fragment, len, absence);
-                    tracing::debug!(%fragment, %error, "cannot fetch a chunk");
-                }
+        for ((fragment, len), absence, error) in failed {
+            if error.code == Code::NoSpace {
+                rejected.push((fragment, len));
+            } else if absence == Absence::Lost {
+                lost.push((fragment, len));
+            } else {
+                scan.record_missing(fragment, len, absence);
+                tracing::debug!(%fragment, %error, "cannot fetch a chunk");
             }
         }
         lost.extend(self.hand_off(rejected, priority, scan).await);

@@ -1,7 +1,7 @@
 //! Pure: the result of a backfill scan, and the schedule of the next one. Called by the backfill
 //! task.
 
-use crate::chunk::fetch::Absence;
+use crate::chunk::fetch::{Absence, fragment_len};
 use crate::repair::backfill::backlog::{Backlog, Priority};
 use dfs_core::types::{ChunkId, FragmentId, GroupId, ShardTime};
 use dfs_proto::LOST_CHUNKS_MAX;
@@ -47,6 +47,8 @@ pub(crate) struct BackfillScan {
     pub wanted: DistinctChunks,
     /// Wanted chunks that are still missing after the scan.
     pub missing: u64,
+    /// Their bytes, without those that are lost or unverified.
+    pub missing_bytes: u64,
     /// Missing chunks that are on an adopted disk, and wait for its verification.
     pub unverified: u64,
     /// Wanted chunks that handoff nodes store in place of this node. They are not missing.
@@ -153,6 +155,9 @@ impl BackfillScan {
     /// Records a fragment that could not be fetched.
     pub fn record_missing(&mut self, fragment: FragmentId, len: u32, absence: Absence) {
         self.missing += 1;
+        if absence != Absence::Lost {
+            self.missing_bytes += u64::from(fragment_len(fragment, len));
+        }
         self.record_absence(fragment, absence);
         self.add_to_sample(fragment, len);
     }
@@ -167,6 +172,8 @@ impl BackfillScan {
     pub(super) fn record_postponed(&mut self, priority: Priority, fragments: &[(FragmentId, u32)]) {
         if priority != Priority::HandedOff {
             self.missing += fragments.len() as u64;
+            let lengths = fragments.iter().map(|(id, len)| fragment_len(*id, *len));
+            self.missing_bytes += lengths.map(u64::from).sum::<u64>();
             return;
         }
         for (fragment, len) in fragments {

@@ -34,6 +34,8 @@ impl World {
                 excess: 0,
                 copied: 0,
                 copied_bytes: 0,
+                missing_bytes: None,
+                bytes_per_second: None,
                 counted_ms_ago: Some(5),
                 running: false,
             };
