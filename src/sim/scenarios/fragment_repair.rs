@@ -1,6 +1,7 @@
 //! Scenarios of backfill, scrub, garbage collection and `fsck` with replica counts and erasure codes.
 //! They look at the chunk files on the disks, and do not rely on what the nodes report.
 
+mod batches;
 mod handoffs;
 
 use crate::harness::cluster::SimCluster;

@@ -1,7 +1,6 @@
 //! Directed scenarios: one specific fault each, in an otherwise healthy cluster. Each file is named
 //! for its fault; `fixture` has what they share.
 
-mod batched_repair;
 mod ca_rotation;
 mod chains;
 mod corrupt_chunks;
