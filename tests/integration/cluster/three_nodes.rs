@@ -76,7 +76,11 @@ fn a_put_continues_when_the_leader_dies() {
     // Its 43 MB take ten seconds at this rate. Its output shows no progress, because it may commit all
     // files together.
     let args = ["put", "-q", "-r", "--bwlimit", "4MiB", "tree", "/stored"];
-    let stored = || cluster.members[leader].files("chunks").len();
+    let stored = || -> u64 {
+        let files = ["chunks", "packs"].map(|dir| cluster.members[leader].files(dir));
+        let sizes = files.iter().flatten().filter_map(|it| it.metadata().ok());
+        sizes.map(|it| it.len()).sum()
+    };
     let before = stored();
     let mut put = cluster.command_at(leader, &args).spawn().unwrap();
     until(HEALTHY_WITHIN, "a chunk is stored", || stored() > before);

@@ -121,13 +121,16 @@ fn the_last_of_three_nodes_becomes_a_cluster_again() {
     assert!(reasons.contains("a recovery is open"), "{reasons}");
 
     // The lost nodes return together, and have a majority of the old cluster.
-    let chunks = [1, 2].map(|node| cluster.members[node].files("chunks"));
+    let stored = |cluster: &Cluster, node: usize| {
+        ["chunks", "packs"].map(|dir| cluster.members[node].files(dir))
+    };
+    let chunks = [1, 2].map(|node| stored(&cluster, node));
     cluster.run_without_waiting(1);
     cluster.run_without_waiting(2);
     for node in [1, 2] {
         assert_eq!(cluster.wait_for_exit(node), 5, "{}", cluster.log(node));
         assert!(cluster.log(node).contains("declared lost"));
-        assert_eq!(cluster.members[node].files("chunks"), chunks[node - 1]);
+        assert_eq!(stored(&cluster, node), chunks[node - 1]);
     }
 
     cluster.join();
