@@ -68,8 +68,8 @@ async fn compact_due(core: &Core) -> Result<u64> {
             Choice::Nothing => return Ok(removed),
         };
         let emptied = match compact(core, pack, &throttle).await {
-            // An unopenable pack must not block the others.
-            Err(_) if core.packs.is_unopenable(pack) => false,
+            // A missing or unopenable pack must not block the others.
+            Err(error) if error.code == Code::NotFound || core.packs.is_unopenable(pack) => false,
             other => other?,
         };
         if emptied {
@@ -147,7 +147,11 @@ async fn retire(core: &Core, pack: u64) -> Result<bool> {
     }
     let slot = row.tombstones.min(row.slots.saturating_sub(1));
     let marker = [Tombstone::Retired];
-    core.packs.write_tombstones(pack, slot, &marker).await?;
+    match core.packs.write_tombstones(pack, slot, &marker).await {
+        // A missing pack needs no marker.
+        Err(error) if error.code != Code::NotFound => return Err(error),
+        _ => {}
+    }
     core.index.set_pack(pack, None);
     Ok(true)
 }

@@ -48,7 +48,9 @@ pub(super) async fn recover_packs(core: &Core, out: &mut Recovered) -> Result<()
         out.report_corruption(format!("{}: not a file of this store", path.display()));
     }
     let newest = packs.last().copied().unwrap_or(0);
-    out.next_pack = newest.saturating_add(1);
+    // An index that had no space for a flush still has the row of a removed pack. With its number, a
+    // new pack would count as indexed.
+    out.next_pack = newest.saturating_add(1).max(core.index.packs_end());
     let mut opened = BTreeSet::new();
     for &pack in &packs {
         if let Err(e) = core.packs.file(pack).await

@@ -231,3 +231,42 @@ async fn an_inspection_names_the_corrupt_groups_and_the_others_stay_readable() {
     assert!(store.read(id, 0, GROUP_BYTES).await.unwrap() == chunk[..GROUP_BYTES as usize]);
     assert!(store.inspect(id_of(b"absent")).await.unwrap().is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_pack_does_not_stop_the_compaction_of_the_others() {
+    // The first pack has live records, or none.
+    for (dead, removed) in [(9, 1), (10, 2)] {
+        let (fixture, live) = with_dead(&[dead, 6, 0], options(false)).await;
+        let core = &fixture.store.core;
+        let (&first, _) = core.index.rows().first_key_value().unwrap();
+        core.env.disk.remove(&core.packs.path(first)).await.unwrap();
+        core.packs.evict(first);
+        assert_eq!(fixture.store.compact().await.unwrap(), removed);
+        fixture.assert_has(&live[PACK_CHUNKS - dead..]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_pack_never_gets_the_row_that_a_full_index_has_kept() {
+    let full_index = || Fault {
+        times: u64::MAX,
+        error: FaultError::NoSpace,
+        ..Fault::once(OpKind::EngineCommit, "")
+    };
+    let (mut fixture, live) = with_dead(&[2, 10], options(false)).await;
+    // The first round removes the newest pack, and the second copies the other one.
+    for is_second in [false, true] {
+        fixture.handles.disk.add_fault(full_index());
+        if is_second {
+            fixture.store.request_compaction();
+        } else {
+            fixture.store.roll().await.unwrap();
+        }
+        assert_eq!(fixture.store.compact().await.unwrap(), 1);
+        fixture.handles.spawn.stop();
+        let disk = fixture.handles.disk.kill();
+        disk.add_fault(full_index());
+        fixture = Fixture::open(disk, INDEX, options(false)).await.unwrap();
+    }
+    fixture.assert_has(&live).await;
+}
