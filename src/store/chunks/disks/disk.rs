@@ -117,6 +117,8 @@ pub(super) struct ChunkDisk {
     pub is_scrub_overdue: AtomicBool,
     /// The bytes that repair is writing to the disk.
     pub repair_bytes: AtomicU64,
+    /// The bytes of the writes that have begun and not ended. A measurement may not include them yet.
+    pub admitted_bytes: AtomicU64,
     open: Mutex<Option<OpenDisk>>,
     /// The last measurement, less the chunks admitted since.
     space: Mutex<Option<Space>>,
@@ -137,6 +139,7 @@ impl ChunkDisk {
             scrubbed: Mutex::default(),
             is_scrub_overdue: AtomicBool::new(false),
             repair_bytes: AtomicU64::new(0),
+            admitted_bytes: AtomicU64::new(0),
             open: Mutex::default(),
             space: Mutex::default(),
             corrupt_at_close: AtomicU64::new(0),
@@ -287,6 +290,8 @@ impl ChunkDisk {
         let disk = &*store.core.env.disk;
         if let Ok(space) = disk.space(&self.dir).await {
             *self.space.lock() = Some(space);
+            // Slow writers would otherwise be admitted to the same bytes, and use up the reserve.
+            self.charge(self.admitted_bytes.load(Ordering::Relaxed));
         }
         let Some(marker) = self.marker else {
             return;

@@ -24,10 +24,22 @@ pub(super) struct Target {
     targets: Arc<Targets>,
     id: FragmentId,
     pub disk: Arc<ChunkDisk>,
+    admitted_bytes: u64,
+}
+
+impl Target {
+    /// Counts bytes as used until the write ends, whatever a measurement finds meanwhile.
+    fn admit(&mut self, bytes: u64) {
+        self.admitted_bytes = bytes;
+        self.disk.admitted_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.disk.charge(bytes);
+    }
 }
 
 impl Drop for Target {
     fn drop(&mut self) {
+        let admitted = &self.disk.admitted_bytes;
+        admitted.fetch_sub(self.admitted_bytes, Ordering::Relaxed);
         let mut targets = self.targets.lock();
         if let Some((disk, users)) = targets.get_mut(&self.id)
             && Arc::ptr_eq(disk, &self.disk)
@@ -217,7 +229,7 @@ impl ChunkDisks {
             // Each further attempt follows the failure of a disk, or finds one full.
             for _ in 0..self.disks().len() {
                 let choose = || self.choose(id, len, &holders, preferred.as_ref());
-                let Some(target) = self.direct_writes(id, choose) else {
+                let Some(mut target) = self.direct_writes(id, choose) else {
                     break;
                 };
                 let Some(store) = target.disk.store() else {
@@ -227,7 +239,7 @@ impl ChunkDisks {
                 let opened = unless_hung(&data_monitor, &target, opening).await;
                 match opened {
                     Ok(writer) => {
-                        target.disk.charge(len);
+                        target.admit(len);
                         let is_other = |(disk, _): &Working| !Arc::ptr_eq(disk, &target.disk);
                         let duplicates = holders.iter().any(is_other);
                         return Ok(DiskWriter {
@@ -283,6 +295,7 @@ impl ChunkDisks {
         };
         targets.insert(id, (disk.clone(), users + 1));
         Some(Target {
+            admitted_bytes: 0,
             targets: self.targets.clone(),
             id,
             disk,

@@ -112,3 +112,21 @@ async fn neighbours_are_read_at_once_and_only_intact_records_are_returned() {
         Vec::from_iter(intact.map(|it| (id(it), content(it))))
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn writes_in_flight_do_not_use_up_the_reserve() {
+    let mut host = Host::new();
+    // 5 MiB of it are reserved.
+    host.disks["/a"].set_limit(Some(100 * MIB));
+    let set = host.start(&["/a"]).await;
+    let mut writers = Vec::new();
+    for number in 0..8 {
+        let begun = set.begin(id(number), 20 * MIB, Compression::Off).await;
+        writers.extend(begun.ok());
+        set.check().await;
+    }
+    assert_eq!(writers.len(), 4);
+    writers.clear();
+    set.check().await;
+    assert!(set.begin(id(9), 20 * MIB, Compression::Off).await.is_ok());
+}
