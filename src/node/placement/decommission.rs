@@ -7,7 +7,7 @@ use crate::cluster::view::locations::all_locations_known;
 use crate::placement::component::Placement;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::COPIES;
-use dfs_core::types::{GroupId, NodeId, ReplicaId};
+use dfs_core::types::{GroupId, NodeId, Redundancy, ReplicaId};
 use dfs_proto::{AdminResponse, GroupLocation, NodeInfo, NodeState, call};
 use dfs_root::RootCommand;
 use futures::future::join_all;
@@ -133,6 +133,7 @@ impl Placement {
         let found = members.into_iter().find(|member| member.node == node);
         let state = found.ok_or_else(|| no_node(node))?.state;
         let mut unavailable = 0;
+        let mut at_risk = self.cluster.view().redundancies();
         match state.as_str() {
             // This may be a retry after a lost response.
             "removed" => return Ok(Attempt::Done(format!("node {node} is already removed"))),
@@ -156,6 +157,7 @@ impl Placement {
                 let view = self.cluster.view();
                 let running = heartbeats.iter().filter(|(id, ..)| !view.is_silent(*id));
                 unavailable = running.map(|(.., it)| it.unavailable_chunks).sum();
+                at_risk = view.redundancies_at_risk(heartbeats.iter().map(|(.., it)| it));
             }
             state => {
                 let why = format!("node {node} is {state}: it still has replicas or chunks");
@@ -171,7 +173,7 @@ impl Placement {
             }
         }
         let warning = tolerance_warning(&self.cluster.view(), node);
-        let loss = describe_loss(&self.cluster.view(), node, unavailable);
+        let loss = describe_loss(&self.cluster.view(), node, unavailable, &at_risk);
         if dry_run {
             let loss = loss.map(|text| format!("; {text}")).unwrap_or_default();
             let plan = format!("every group keeps its quorum{loss}{warning}");
@@ -253,7 +255,12 @@ pub(crate) fn weight_changed_message(node: NodeId, weight: u32) -> String {
 
 /// Describes what repair cannot restore after a node is removed, if anything. `unavailable` counts the
 /// copies of chunks that, by the scans of the running nodes, only offline nodes may have.
-fn describe_loss(view: &ClusterState, node: NodeId, unavailable: u64) -> Option<String> {
+fn describe_loss(
+    view: &ClusterState,
+    node: NodeId,
+    unavailable: u64,
+    at_risk: &[Redundancy],
+) -> Option<String> {
     let storing = view
         .members()
         .filter(|info| info.state == NodeState::Member && info.weight > 0);
@@ -280,7 +287,7 @@ fn describe_loss(view: &ClusterState, node: NodeId, unavailable: u64) -> Option<
             code.needed()
         ));
     }
-    if has_chunks && let Some(text) = describe_unreadable(view, node, unavailable) {
+    if has_chunks && let Some(text) = describe_unreadable(view, node, unavailable, at_risk) {
         return Some(text);
     }
     let widest = view.widest_redundancy()?;
@@ -290,15 +297,17 @@ fn describe_loss(view: &ClusterState, node: NodeId, unavailable: u64) -> Option<
 
 /// Describes the chunks that are unreadable without a node and the others that are down, if there are
 /// or may be any.
-fn describe_unreadable(view: &ClusterState, node: NodeId, unavailable: u64) -> Option<String> {
-    // A removed node stays in the older epochs until its chunks are restored.
-    let in_rings = view.rings.iter().flat_map(|ring| ring.nodes().to_vec());
-    let down = BTreeSet::from_iter(in_rings.filter(|id| *id != node && view.is_silent(*id)));
-    let mut in_use = view.redundancies().into_iter();
+fn describe_unreadable(
+    view: &ClusterState,
+    node: NodeId,
+    unavailable: u64,
+    at_risk: &[Redundancy],
+) -> Option<String> {
+    let down = others_down(view, node);
     let certainty = if unavailable > 0 && view.is_silent(node) {
         "some chunks cannot be read now, and are lost".to_owned()
     } else {
-        let weak = in_use.find(|it| it.tolerance() <= down.len())?;
+        let weak = exceeded_redundancy(view, node, at_risk)?;
         format!("more nodes are down than {weak} tolerates, so some chunks may be lost")
     };
     let unless = if view.members().any(|info| down.contains(&info.node)) {
@@ -310,6 +319,24 @@ fn describe_unreadable(view: &ClusterState, node: NodeId, unavailable: u64) -> O
         "{certainty}{unless}; `dfs status` will name their files, and `dfs repair --from REPO` puts \
          them back from a backup"
     ))
+}
+
+/// Returns the other nodes of the open epochs that do not respond. A removed node stays in the older
+/// ones until its chunks are restored.
+fn others_down(view: &ClusterState, node: NodeId) -> BTreeSet<NodeId> {
+    let in_rings = view.rings.iter().flat_map(|ring| ring.nodes().to_vec());
+    BTreeSet::from_iter(in_rings.filter(|id| *id != node && view.is_silent(*id)))
+}
+
+/// Returns one of these redundancies that does not survive the loss of a node together with the others
+/// that are down.
+pub(super) fn exceeded_redundancy(
+    view: &ClusterState,
+    node: NodeId,
+    at_risk: &[Redundancy],
+) -> Option<Redundancy> {
+    let down = others_down(view, node).len();
+    at_risk.iter().copied().find(|it| it.tolerance() <= down)
 }
 
 /// Returns an addition to the message for an operator if the cluster tolerates several failures, and
@@ -447,6 +474,19 @@ mod tests {
             deletions: 0,
             rate: 0,
         }
+    }
+
+    #[test]
+    fn a_node_is_needed_once_as_many_others_are_down_as_a_redundancy_tolerates() {
+        let nodes = || crate::cluster::topology::domains::test_nodes("a b c a b c a b c");
+        let exceeded = |offline: &[u64], at_risk: [&str; 2]| {
+            let view = crate::cluster::view::test_state(nodes(), offline);
+            let at_risk = at_risk.map(|it| it.parse().unwrap());
+            exceeded_redundancy(&view, NodeId(1), &at_risk).map(|it| it.to_string())
+        };
+        assert_eq!(exceeded(&[1, 2], ["3x", "4+2"]), None);
+        assert_eq!(exceeded(&[1, 2, 3], ["4x", "4+2"]).unwrap(), "4+2");
+        assert_eq!(exceeded(&[1, 2, 3], ["4x", "6+3"]), None);
     }
 
     #[test]
