@@ -134,14 +134,10 @@ impl JobState {
     }
 
     /// Returns how long the read of this many bytes should take, at the lowest rate that ends the run
-    /// in time. No rate limits a run that was requested or is late. Nor one that has met a suspect pack,
-    /// whose bad records it identifies only in its second pass.
+    /// in time. No rate limits a run that was requested or is late.
     pub fn time_for(&self, bytes: u64) -> Duration {
         let left = (VERIFIED_WITHIN - MARGIN).saturating_sub(self.age());
-        let run = self.checkpoint.run.as_ref();
-        let position = run.and_then(|run| run.position.as_ref());
-        let has_suspects = position.is_some_and(|it| !it.suspect_packs.is_empty());
-        if self.is_requested() || has_suspects || left.as_secs() == 0 {
+        if self.is_requested() || left.as_secs() == 0 {
             return Duration::ZERO;
         }
         let rate = BYTES_PER_SECOND_MIN.max(self.remaining_bytes / left.as_secs());
