@@ -98,7 +98,5 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn::<BucketWorker>(spawn, &buckets);
     runner.spawn::<DiskCheckWorker>(spawn, &node.repair);
     runner.spawn::<DiskDrainWorker>(spawn, &node.repair);
-    if !node.storage.chunk_store().unverified_disks().is_empty() {
-        runner.spawn::<AdoptionWorker>(spawn, &node.repair);
-    }
+    runner.spawn::<AdoptionWorker>(spawn, &node.repair);
 }

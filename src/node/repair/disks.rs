@@ -22,8 +22,9 @@ const NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Measures the disks, and notices those that have failed.
 #[derive(Default)]
 pub(crate) struct DiskCheckWorker {
-    /// `ChunkDisks::changes` at the last check.
-    changes: u64,
+    /// `ChunkDisks::changes` at the last check. The first check counts as a change, because a disk may
+    /// have gone while the node was stopped.
+    changes: Option<u64>,
     /// The nodes that have yet to learn of the last change.
     unnotified: Vec<NodeId>,
 }
@@ -34,7 +35,7 @@ impl DiskCheckWorker {
     async fn notify_others(&mut self, repair: &Repair) {
         let view = repair.cluster.view();
         let changes = repair.storage.chunk_store().changes();
-        if std::mem::replace(&mut self.changes, changes) != changes {
+        if self.changes.replace(changes) != Some(changes) {
             self.unnotified = view.rings.newest().nodes().to_vec();
         }
         self.unnotified
@@ -101,11 +102,10 @@ impl Worker for DiskDrainWorker {
     }
 }
 
-/// Verifies the chunks of the disks that this node has adopted from its predecessor.
+/// Verifies the chunks of the disks that this node has adopted from its predecessor. Such a disk may
+/// also be added later, if it was missing at the start.
 #[derive(Default)]
-pub(crate) struct AdoptionWorker {
-    is_done: bool,
-}
+pub(crate) struct AdoptionWorker;
 
 impl Worker for AdoptionWorker {
     type Component = Repair;
@@ -118,20 +118,16 @@ impl Worker for AdoptionWorker {
 
     async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
         let disks = repair.storage.chunk_store();
+        if disks.unverified_disks().is_empty() {
+            return;
+        }
         match disks.verify_adopted(&repair.throttle).await {
-            Ok(()) => {
-                tracing::info!("verified the adopted chunk disks");
-                self.is_done = true;
-            }
+            Ok(()) => tracing::info!("verified the adopted chunk disks"),
             Err(error) => {
                 tracing::warn!(%error, "cannot verify the adopted chunk disks; retrying soon");
                 errors.record(&error);
             }
         }
         repair.chunks.repair_queue().request_scan();
-    }
-
-    fn is_done(&self) -> bool {
-        self.is_done
     }
 }

@@ -65,7 +65,7 @@ impl Inspection {
 }
 
 impl Chunks {
-    /// Describes this node's copies of a chunk. It reads only the quarantined ones. It starts no
+    /// Describes this node's copies of a chunk. It reads only those out of use. It starts no
     /// repair, or the holders of a lost chunk would keep each other busy.
     pub(crate) async fn inspect_locally(&self, chunk: ChunkId) -> Result<Vec<InspectedCopy>> {
         if !chunk.fragment(0).is_valid() {
@@ -77,7 +77,11 @@ impl Chunks {
         let mut copies = Vec::new();
         for (fragment, len) in chunk.fragments().zip(lengths) {
             if len.is_none() && !store.is_quarantined(fragment) {
-                continue;
+                // A copy on an adopted disk does not count yet, but its chunk is not lost.
+                let absent = store.without_unverified(vec![(fragment, 0)]).await?;
+                if !absent.is_empty() {
+                    continue;
+                }
             }
             store.ensure_readable(fragment).await?;
             let Some(copy) = store.inspect(fragment).await? else {

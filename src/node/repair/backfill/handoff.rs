@@ -108,7 +108,7 @@ impl Repair {
             self.backfill.set_relies_on_handoffs(true);
         }
         self.chunks
-            .survey(&mut surveys, ChunkCheck::CountOnly)
+            .survey(&mut surveys, ChunkCheck::IndexOnly)
             .await;
         surveys
     }
@@ -124,7 +124,7 @@ impl Repair {
             }
         }
         self.chunks
-            .survey(&mut searches, ChunkCheck::CountOnly)
+            .survey(&mut searches, ChunkCheck::IndexOnly)
             .await;
         for (at, search) in unreadable.into_iter().zip(searches) {
             surveys[at] = search;
@@ -201,7 +201,7 @@ impl Repair {
                 wider.push(Coverage::survey(view, survey.chunk, survey.len));
             }
         }
-        self.chunks.survey(&mut wider, ChunkCheck::CountOnly).await;
+        self.chunks.survey(&mut wider, ChunkCheck::IndexOnly).await;
         for ((at, lacking), found) in short.into_iter().zip(&wider) {
             let mut copies = Coverage::of(view, found).handed_off;
             for (_, fragment) in lacking {
