@@ -21,6 +21,9 @@ use tokio::time::{Instant, sleep};
 /// The bytes before the data of a record of up to 4 MiB, unless it is the first of its pack.
 const HEAD: u64 = 4 * KIB;
 
+/// A request to the disk, with its offsets.
+type Request = (Kind, Range<u64>);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Cached,
@@ -32,7 +35,7 @@ enum Kind {
 /// A disk or a file that records its requests.
 struct Traced<T: ?Sized> {
     inner: Arc<T>,
-    requests: Arc<Mutex<Vec<(Kind, Range<u64>)>>>,
+    requests: Arc<Mutex<Vec<Request>>>,
 }
 
 type TracedDisk = Traced<dyn Disk>;
