@@ -4,7 +4,7 @@
 //! The number is a lower bound. Nodes report how many copies they lack but not which, so all
 //! missing copies are assumed to be of the same chunk.
 
-use crate::cluster::liveness::{ONLINE_WITHIN, group_name};
+use crate::cluster::liveness::{ONLINE_WITHIN, group_name, rejects_chunks};
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::topology::domains::{Level, host_of};
 use crate::cluster::topology::exposure::{chunks_with, widest_level, write_tolerance};
@@ -59,7 +59,8 @@ impl Resilience<'_> {
         let metadata = groups.map(|location| spare_voters(location, &live)).min();
         let metadata = metadata.filter(|_| all_locations_known(self.locations.iter()));
         let ring = view.rings.newest().nodes();
-        let writable = ring.iter().filter(|node| live.contains_key(node)).count();
+        let running = ring.iter().filter_map(|node| live.get(node));
+        let writable = running.filter(|(_, it)| !rejects_chunks(it)).count();
         let chunks = redundancies.map(|it| write_tolerance(view.tolerance, it, writable));
         u32::try_from(chunks.fold(metadata.unwrap_or(0), usize::min)).unwrap_or(u32::MAX)
     }
@@ -348,6 +349,18 @@ mod tests {
             fault(&mut world);
             assert_eq!(world.tolerated(), 1, "fault {number}");
         }
+    }
+
+    #[test]
+    fn a_node_that_takes_no_chunks_lowers_the_tolerated_failures() {
+        let mut world = World::new("- - -", &[1, 2, 3], &[]);
+        assert_eq!(world.tolerated(), 1);
+        world.heartbeats[1].2.chunk_space = Some(dfs_proto::ChunkSpace {
+            total: 0,
+            available: 0,
+            is_full: true,
+        });
+        assert_eq!(world.tolerated(), 0);
     }
 
     #[test]
