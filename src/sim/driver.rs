@@ -94,7 +94,9 @@ pub fn run(seed: u64, size: Size) -> Report {
         } else {
             0
         },
-        has_chunk_disks: schedule.has(FaultKind::ChunkDiskLoss),
+        has_chunk_disks: schedule.has(FaultKind::ChunkDiskLoss)
+            || schedule.has(FaultKind::Adoption)
+            || schedule.has(FaultKind::DiskDrain),
     };
     if schedule.has(FaultKind::PowerCutAll) && seed.is_multiple_of(2) {
         // Slower than a round trip, so that a response sent before its sync reaches the client.

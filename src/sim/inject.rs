@@ -80,6 +80,7 @@ impl Run {
                 self.pulled_disks.insert((*node, dir));
                 self.cluster.node(*node).pull_chunk_disk(dir);
             }
+            FaultAction::DrainChunkDisk { node, dir } => self.drain_chunk_disk(*node, dir),
             FaultAction::WallSkew { node, ms } => self.cluster.node(*node).set_wall_skew(*ms),
             FaultAction::ClockRate { host, rate } => self.cluster.world.set_rate(*host, *rate),
             FaultAction::KillClient { client } => {
@@ -95,6 +96,7 @@ impl Run {
             | FaultAction::RestoreDisk { .. } => self.inject_disk_fault(action),
             FaultAction::Join { .. }
             | FaultAction::Decommission { .. }
+            | FaultAction::Replace { .. }
             | FaultAction::Wipe { .. } => self.inject_membership_change(action),
             FaultAction::LoseMetadata { node, down } if self.cluster.is_initialized(*node) => {
                 self.cluster
@@ -180,7 +182,7 @@ impl Run {
         }
     }
 
-    /// Adds, decommissions or wipes a node.
+    /// Adds, decommissions, replaces or wipes a node.
     fn inject_membership_change(&mut self, action: &FaultAction) {
         match action {
             FaultAction::Join { node } => {
@@ -193,6 +195,19 @@ impl Run {
                     self.operator.submit(Job::Decommission(id));
                 }
             }
+            FaultAction::Replace {
+                node,
+                down,
+                keeps_disks,
+            } => {
+                self.cluster.replace(*node);
+                if !*keeps_disks {
+                    self.cluster.node(*node).wipe();
+                }
+                // Schedule the start. It is repeated for as long as the join is refused.
+                self.cluster
+                    .stop_node(*node, CrashKind::Killed, Some(*down));
+            }
             FaultAction::Wipe { node, down } => self.wipe(*node, *down),
             _ => {}
         }
@@ -204,6 +219,12 @@ impl Run {
         self.cluster.wipe(node, down);
         if let Some(id) = id {
             self.operator.submit(Job::Remove(id));
+        }
+    }
+
+    fn drain_chunk_disk(&self, node: usize, dir: &'static str) {
+        if let Some(node) = self.cluster.id_of(node) {
+            self.operator.submit(Job::DrainDisk { node, dir });
         }
     }
 

@@ -3,6 +3,7 @@
 
 use crate::driver::{Report, run};
 use crate::harness::rng;
+use crate::nemesis::kind::FaultKind;
 use crate::nemesis::schedule::{self, Size};
 use crate::workload::{delegations, objects};
 use parking_lot::Mutex;
@@ -178,6 +179,20 @@ fn a_third_of_the_seeds_and_a_regression_seed_with_shards_have_objects() {
     println!("seeds with objects, and whether they have shards: {seeds:?}");
     assert!((75..=125).contains(&seeds.len()));
     assert!(regression_seeds().any(|(seed, _)| seeds.contains(&(seed, true))));
+}
+
+#[test]
+fn some_seeds_replace_nodes_and_drain_disks() {
+    for kind in [
+        FaultKind::Replacement,
+        FaultKind::Adoption,
+        FaultKind::DiskDrain,
+    ] {
+        let has_kind = |seed: &u64| schedule::generate(*seed, Size::of(*seed)).has(kind);
+        let seeds: Vec<u64> = (1..=300).filter(has_kind).collect();
+        println!("seeds with {kind:?}: {seeds:?}");
+        assert!(seeds.len() >= 5, "{kind:?}");
+    }
 }
 
 /// The entry point of the child processes.

@@ -189,6 +189,7 @@ impl SimCluster {
         node.bootstraps = false;
         node.predecessor = predecessor;
         *node.initialized.lock() = false;
+        *node.credentials.lock() = None;
     }
 
     /// Returns the HOST:PORT of all nodes, rotated by `from`.

@@ -32,6 +32,9 @@ pub fn check(run: &mut Run) {
         }
         // Joining depends on other nodes, which may have faults of their own.
         let joining = !initialized && !corrupt;
+        if joining {
+            run.operator.unblock_join(error);
+        }
         let has_disk_fault =
             run.faulty_disks.contains(node) && (!corrupt || run.recorder.had_corruption());
         if !joining && !has_disk_fault && !is_leaving(run, *node) {

@@ -71,6 +71,11 @@ pub enum FaultAction {
         node: usize,
         dir: &'static str,
     },
+    /// The operator drains one of a node's chunk directories, and then adds it again.
+    DrainChunkDisk {
+        node: usize,
+        dir: &'static str,
+    },
     WallSkew {
         node: usize,
         ms: i64,
@@ -119,6 +124,13 @@ pub enum FaultAction {
     Wipe {
         node: usize,
         down: Duration,
+    },
+    /// A node loses its data directory, and its chunk disks unless it `keeps_disks`. After `down`,
+    /// its host joins with `--replace`.
+    Replace {
+        node: usize,
+        down: Duration,
+        keeps_disks: bool,
     },
     /// Kills a node's process and empties its metadata database.
     LoseMetadata {

@@ -62,6 +62,12 @@ pub enum FaultKind {
     ChunkDiskLoss,
     /// A node's disks stop responding.
     HungDisk,
+    /// A node is lost with its disks, and a new one joins with `--replace`.
+    Replacement,
+    /// The same, but the chunk disks survive, and the new node adopts them.
+    Adoption,
+    /// Nodes have two chunk directories, and the operator drains one and adds it again.
+    DiskDrain,
     /// After all other checks, a majority is lost for good and the operator recovers the cluster.
     LostQuorum,
 }

@@ -4,8 +4,8 @@
 
 use crate::harness::connector::Connector;
 use dfs_client::{Client, admin};
-use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, NodeId};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{DfsPath, DiskState, NodeId};
 use dfs_proto::{DiskAction, DiskRequest, MemberInfo};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
@@ -30,6 +30,10 @@ pub enum Job {
         dir: &'static str,
         spare: String,
     },
+    /// Drain a working disk, then add it again.
+    DrainDisk { node: NodeId, dir: &'static str },
+    /// Add a drained disk.
+    AddDisk { node: NodeId, dir: &'static str },
     /// Start a scrub of all stored data.
     Scrub,
     /// Split this directory into its own shard.
@@ -55,6 +59,18 @@ struct State {
 impl Operator {
     pub fn submit(&self, job: Job) {
         self.0.lock().waiting.push_back(job);
+    }
+
+    /// Removes the node that a refusal of `--replace` names, unless waiting is enough.
+    pub fn unblock_join(&self, refusal: &Error) {
+        let Some(node) = blocking_node(&refusal.message) else {
+            return;
+        };
+        let job = Job::Remove(node);
+        let mut state = self.0.lock();
+        if !state.waiting.contains(&job) {
+            state.waiting.push_back(job);
+        }
     }
 
     pub fn is_idle(&self) -> bool {
@@ -151,11 +167,36 @@ impl Operator {
                 }
                 Ok(true)
             }
+            Job::DrainDisk { node, dir } => self.drain_disk(client, *node, dir).await,
+            Job::AddDisk { node, dir } => add_disk(client, *node, dir).await,
             Job::Scrub => {
                 client.admin().call(admin::Scrub { now: true }).await?;
                 Ok(true)
             }
         }
+    }
+
+    /// Starts a drain or polls it. Once it has ended, submits the addition and returns true.
+    async fn drain_disk(&self, client: &Client, node: NodeId, dir: &'static str) -> Result<bool> {
+        if state_of(&members(client).await?, node).is_none() {
+            return Ok(true);
+        }
+        let request = DiskRequest {
+            path: dir.to_owned(),
+            action: DiskAction::Drain { keeps_weight: true },
+        };
+        let is_drained = match client.admin().call(admin::Disk { node, request }).await {
+            Ok(response) => response
+                .disk
+                .is_none_or(|it| it.state == DiskState::Drained),
+            // The node has restarted since the drain ended.
+            Err(error) if error.code == Code::NotFound => true,
+            Err(error) => return Err(error),
+        };
+        if is_drained {
+            self.submit(Job::AddDisk { node, dir });
+        }
+        Ok(is_drained)
     }
 
     async fn remove(&self, client: &Client, node: NodeId, force: bool) -> Result<bool> {
@@ -170,6 +211,32 @@ impl Operator {
         self.0.lock().removed.insert(node);
         true
     }
+}
+
+/// Returns the node that an administrator must remove before a refused successor can join.
+///
+/// That is its predecessor, or what an interrupted attempt has registered: a simulated node keeps no
+/// key between attempts, so it cannot resume one.
+fn blocking_node(refusal: &str) -> Option<NodeId> {
+    if refusal.contains("silent for less") {
+        return None;
+    }
+    let (_, rest) = refusal
+        .split_once("cannot replace node ")
+        .or_else(|| refusal.split_once("already replaced by node "))?;
+    let digits = rest.split(|it: char| !it.is_ascii_digit()).next()?;
+    digits.parse().ok().map(NodeId)
+}
+
+async fn add_disk(client: &Client, node: NodeId, dir: &str) -> Result<bool> {
+    if state_of(&members(client).await?, node).is_some() {
+        let request = DiskRequest {
+            path: dir.to_owned(),
+            action: DiskAction::Add { keeps_weight: true },
+        };
+        client.admin().call(admin::Disk { node, request }).await?;
+    }
+    Ok(true)
 }
 
 async fn replace_disk(client: &Client, node: NodeId, dir: &str, spare: &str) -> Result<()> {

@@ -6,7 +6,7 @@
 use crate::harness::network::HostId;
 use crate::nemesis::fault::FaultAction;
 use crate::nemesis::kind::{FaultKind, KINDS, LATER_KINDS, LATER_ONE_IN};
-use crate::nemesis::site;
+use crate::nemesis::{maintenance, site};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -124,6 +124,7 @@ pub fn generate(seed: u64, size: Size) -> Schedule {
         let at = builder.random_millis(200, last.max(200));
         builder.add_fault(kind, at);
     }
+    maintenance::add(seed, size.nodes, last, &mut kinds, &mut builder.actions);
     if seed % LOST_QUORUM_ONE_IN == 1 {
         kinds.push(FaultKind::LostQuorum);
     }
@@ -300,8 +301,9 @@ impl ScheduleBuilder {
                 };
                 self.push(at, action);
             }
-            // These have their own phases, after the fault phase.
+            // These have their own phases after the fault phase, or come from `maintenance`.
             FaultKind::Quiet | FaultKind::LostQuorum => {}
+            FaultKind::Replacement | FaultKind::Adoption | FaultKind::DiskDrain => {}
             FaultKind::LeaderKills => {
                 for second in 0..self.rng.random_range(3..8) {
                     let down = self.random_millis(1, 1_500);

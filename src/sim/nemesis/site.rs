@@ -41,7 +41,7 @@ pub fn choose(kinds: &[FaultKind], nodes: usize, rng: &mut StdRng) -> Option<Fau
 
 /// Returns whether a fault destroys data or changes the members. A cluster need not survive it
 /// together with the loss of a disk.
-fn uses_up_redundancy(kind: FaultKind) -> bool {
+pub fn uses_up_redundancy(kind: FaultKind) -> bool {
     use FaultKind as K;
     matches!(
         kind,
