@@ -83,6 +83,9 @@ pub fn run(seed: u64, size: Size) -> Report {
         nodes: size.nodes,
         extra_hosts: size.extra_hosts,
         clients: hosts.clients(),
+        // No regression seed has these remainders, so each keeps its meaning.
+        has_seeking_disks: matches!(seed % 11, 4..=6),
+        packs_all_chunks: matches!(seed % 11, 5 | 6 | 9 | 10),
         segment_bytes: [16 << 10, 64 << 10, 256 << 10][rng.random_range(0..3)],
         flush_after: Duration::from_millis([100, 500, 2_000][rng.random_range(0..3)]),
         latency: Duration::from_micros([500, 1_500, 6_000][rng.random_range(0..3)]),

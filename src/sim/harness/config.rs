@@ -47,6 +47,10 @@ pub struct SimConfig {
     pub split_entries: u64,
     /// Nodes store their chunks in [`CHUNK_DIRS`] instead of the data directory.
     pub has_chunk_disks: bool,
+    /// The chunk stores treat their disks as hard disks.
+    pub has_seeking_disks: bool,
+    /// Packs take replicas and fragments of any size, instead of only the smallest replicas.
+    pub packs_all_chunks: bool,
 }
 
 impl SimConfig {
@@ -65,6 +69,8 @@ impl SimConfig {
             upload_ttl_ms: 3_600_000,
             split_entries: 0,
             has_chunk_disks: false,
+            has_seeking_disks: false,
+            packs_all_chunks: false,
         }
     }
 }

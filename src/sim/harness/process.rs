@@ -149,21 +149,33 @@ fn sizes(config: &SimConfig) -> Sizes {
             sync_marker_after: Duration::from_millis(20),
             ..WalOptions::default()
         },
-        chunks: ChunkOptions {
-            pack_chunk_bytes_max: 3_000,
-            pack_outboard_above_bytes: 2_000,
-            chunk_bytes_max: LARGE_CHUNK_BYTES,
-            pack_bytes_max: 64 << 10,
-            pack_records_max: 64,
-            group_bytes: 1_024,
-            slice_bytes: 4_096,
-            queued_bytes_max: 64 << 10,
-            index_changes_max: 64,
-            ..ChunkOptions::default()
-        },
+        chunks: chunk_options(config),
         flush: FlushOptions {
             bytes: 1 << 20,
             after: config.flush_after,
         },
     }
+}
+
+fn chunk_options(config: &SimConfig) -> ChunkOptions {
+    let mut options = ChunkOptions {
+        pack_chunk_bytes_max: 3_000,
+        pack_outboard_above_bytes: 2_000,
+        chunk_bytes_max: LARGE_CHUNK_BYTES,
+        pack_bytes_max: 64 << 10,
+        pack_records_max: 64,
+        group_bytes: 1_024,
+        slice_bytes: 4_096,
+        queued_bytes_max: 64 << 10,
+        index_changes_max: 64,
+        disk_seeks: config.has_seeking_disks.then_some(true),
+        ..ChunkOptions::default()
+    };
+    if config.packs_all_chunks {
+        options.pack_chunk_bytes_max = LARGE_CHUNK_BYTES;
+        options.queued_bytes_max = LARGE_CHUNK_BYTES;
+        // Several large records share a pack.
+        options.pack_bytes_max = 2 * LARGE_CHUNK_BYTES;
+    }
+    options
 }
