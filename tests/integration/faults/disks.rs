@@ -98,6 +98,7 @@ fn disks_are_added_and_drained_on_a_running_node_and_stay_so() {
     }
     cluster.dfs(&["disk", "drain", "1", &data, "--wait"]).ok();
     assert!(cluster.members[0].files("chunks").is_empty());
+    assert!(cluster.members[0].files("packs").is_empty());
     let done = cluster.dfs(&["disk", "drain", "1", &a, "--wait"]).ok();
     assert!(done.contains("can be unmounted"), "{done}");
     let descriptors = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(0))).unwrap();
@@ -242,6 +243,7 @@ fn a_single_node_keeps_its_chunks_when_disks_are_added_moved_and_removed() {
     };
     restart(&mut cluster, &flags(&["a", "b"]));
     assert!(cluster.members[0].files("chunks").is_empty());
+    assert!(cluster.members[0].files("packs").is_empty());
 
     std::fs::rename(cluster.path("a"), cluster.path("moved")).unwrap();
     let b = cluster.path("b");

@@ -143,10 +143,10 @@ async fn a_power_cut_at_any_write_of_the_adoption_leaves_the_chunks_unverified()
 #[tokio::test(start_paused = true)]
 async fn only_the_disks_of_the_predecessor_are_adopted_and_it_cannot_take_them_back() {
     let mut host = without_system_disk().await;
-    let mut stranger = SUCCESSOR;
-    stranger.cluster = ClusterId([2; 16]);
+    let mut foreign = SUCCESSOR;
+    foreign.cluster = ClusterId([2; 16]);
     for (owner, predecessor, text) in [
-        (Some(stranger), Some(1), "of another cluster"),
+        (Some(foreign), Some(1), "of another cluster"),
         (Some(SUCCESSOR), Some(7), "belongs to node 1, not to node 2"),
         (None, Some(7), "this node is new"),
         (None, None, "this node is new"),
