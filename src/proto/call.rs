@@ -26,10 +26,9 @@ use crate::cluster::heartbeat::{self, HandshakeRequest, HandshakeResponse, Heart
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::join_secret;
 use crate::cluster::view::ClusterView;
+use crate::peer::checks::{CheckedChunks, CheckedRecords};
 use crate::peer::range::RangeChange;
-use crate::peer::{
-    self, CheckedChunks, CheckedRecords, PeerRequest, PeerResponse, RaftMessage, SearchStep,
-};
+use crate::peer::{self, PeerRequest, PeerResponse, RaftMessage, SearchStep};
 use crate::read::info::FsckPart;
 use bytes::Bytes;
 use dfs_core::types::{
@@ -38,8 +37,8 @@ use dfs_core::types::{
 };
 use table::calls;
 
-pub use crate::peer::FragmentHead;
 pub use crate::peer::bulk::ReferencePage;
+pub use crate::peer::fragments::FragmentHead;
 pub use crate::peer::inspection::{CopyCondition, InspectedCopy};
 pub use bulk::{
     CoalescedDigest, HeartbeatsFrom, ListAssigned, LocationsSince, ReferencedInShards, SampleLoad,

@@ -142,11 +142,10 @@ pub use dfs_access::KeyActions;
 pub use peer::bulk::{
     BulkRequest, BulkResponse, GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences,
 };
+pub use peer::checks::{CheckedChunks, CheckedRecords};
+pub use peer::fragments::{ChunkCheck, FragmentPlace, RelayReport};
 pub use peer::range::RangeChange;
-pub use peer::{
-    CheckedChunks, CheckedRecords, ChunkCheck, FragmentPlace, LogEnd, OutgoingRaftMessage,
-    PeerRequest, PeerResponse, RaftMessage, RelayReport, SearchStep,
-};
+pub use peer::{LogEnd, OutgoingRaftMessage, PeerRequest, PeerResponse, RaftMessage, SearchStep};
 pub use read::access::{
     AccessFor, AccessReport, Decision, PublicAction, PublicActions, TagsWithheld,
 };

@@ -12,6 +12,8 @@
 //! ```
 
 pub(crate) mod bulk;
+pub(crate) mod checks;
+pub(crate) mod fragments;
 pub(crate) mod inspection;
 pub(crate) mod range;
 
@@ -30,8 +32,10 @@ use crate::cluster::heartbeat::{
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::join_secret;
 use crate::cluster::view::ClusterView;
+use crate::peer::checks::{CheckedChunks, CheckedRecords};
+use crate::peer::fragments::{ChunkCheck, FragmentHead, FragmentPlace, RelayReport};
 use crate::peer::inspection::InspectedCopy;
-use crate::read::info::{FsckPart, FsckReport};
+use crate::read::info::FsckPart;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::codec::segments::Segments;
@@ -420,15 +424,6 @@ pub enum PeerResponse {
     Fragments(Vec<(FragmentId, FragmentHead)>),
 }
 
-/// Where a node has a fragment. It only orders reads, and may be out of date.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FragmentPlace {
-    /// Equal for the fragments of one disk.
-    pub disk: u32,
-    /// The pack and the offset in it; `None` for a file.
-    pub record: Option<(u64, u64)>,
-}
-
 /// One Raft message to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftMessage {
@@ -478,71 +473,4 @@ pub struct LogEnd {
     pub vote_term: u64,
     /// Term, leader and index of the last entry; zeros if there is none.
     pub last: (u64, u64, LogIndex),
-}
-
-/// The result of checking all records of one replica.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckedRecords {
-    /// The last entry applied to the records.
-    pub applied: LogIndex,
-    /// Hash of the state, equal on replicas with the same applied index. 0: too corrupt to compute.
-    pub state: u64,
-    pub report: FsckReport,
-}
-
-impl CheckedRecords {
-    /// Returns true if both have the same applied index but different states. An unknown state hash
-    /// does not count as different.
-    pub fn differs(&self, other: &CheckedRecords) -> bool {
-        let both_known = self.state != 0 && other.state != 0;
-        both_known && self.applied == other.applied && self.state != other.state
-    }
-}
-
-/// The result of verifying one batch of a node's chunks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckedChunks {
-    /// Number of chunks read.
-    pub chunks: u64,
-    pub bytes: u64,
-    pub problems: Vec<String>,
-    /// Cursor for the next batch; `None`: this was the last one.
-    pub next: Option<ChunkHash>,
-}
-
-/// How thoroughly a node checks that it has a chunk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ChunkCheck {
-    /// The chunk is known to the store and not marked corrupt.
-    Known,
-    /// In addition, a large chunk's file exists and has the right length.
-    Present,
-    /// In addition, a small chunk is read and verified.
-    Read,
-    /// Like [`ChunkCheck::Present`], for a caller that only counts copies: the chunk is not pinned.
-    CountOnly,
-    /// Like [`ChunkCheck::Known`], for a caller that only plans a repair: the chunk is not pinned.
-    IndexOnly,
-}
-
-/// One frame of the response to `PeerRequest::RelayFragment`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RelayReport {
-    /// The relay has received all bytes. This report comes first.
-    Received,
-    /// The relay's copy is verified and durable.
-    Stored,
-    /// The next node's copy is verified and durable. If that write fails, this report is left out.
-    NextStored,
-}
-
-/// What precedes the bytes of a fragment that one node reads from another.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FragmentHead {
-    /// The number of bytes that follow. They are never compressed.
-    pub len: u32,
-    /// What the fragment's writer requested, which a copy inherits.
-    pub compression: Compression,
-    /// The encoded `FragmentTrailer`, which has the chunk's outboard; empty for a replica.
-    pub trailer: Bytes,
 }

@@ -10,9 +10,6 @@ const FILE_LINES_MAX: usize = 500;
 const LONG_FILES: &[(&str, usize)] = &[
     // One table of all operations.
     ("src/proto/change/facts.rs", 550),
-    // All messages between nodes, each beside its response.
-    ("src/proto/peer.rs", 550),
-    // The steps of one write, in order.
 ];
 
 /// Modules in one folder. `x.rs` and `x/` are one module; `lib.rs`, `main.rs` and `mod.rs` are none.

@@ -1,8 +1,9 @@
 //! The calls between nodes that read fragments.
 
 use crate::call::table::{PeerCall, calls};
+use crate::peer::fragments::{FragmentHead, FragmentPlace};
 use crate::peer::inspection::InspectedCopy;
-use crate::peer::{FragmentHead, FragmentPlace, PeerRequest, PeerResponse};
+use crate::peer::{PeerRequest, PeerResponse};
 use dfs_core::types::{ChunkId, FragmentId};
 
 calls! {

@@ -1,7 +1,8 @@
 //! The calls between nodes that store and pin fragments.
 
 use crate::call::table::{PeerCall, calls};
-use crate::peer::{ChunkCheck, PeerRequest, PeerResponse, RelayReport};
+use crate::peer::fragments::{ChunkCheck, RelayReport};
+use crate::peer::{PeerRequest, PeerResponse};
 use dfs_core::types::{Compression, Epoch, FragmentId, NodeId};
 
 calls! {
