@@ -83,6 +83,9 @@ calls! {
     /// Returns the receiver's cluster view if its version is newer than `known`.
     View { known: u64 } -> Option<Box<ClusterView>> { View(view) => view }
 
+    /// Has the receiver install this version of the cluster view, or a newer one.
+    FetchView { version: u64 } -> () { Done => () }
+
     /// Proposes an encoded root command. Returns the encoded reply.
     Root { command: Bytes } as Root(command) -> Bytes { Root(reply) => reply }
 

@@ -338,6 +338,10 @@ pub enum PeerRequest {
         #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
         fragments: Vec<FragmentId>,
     },
+    /// Has the receiver install this version of the cluster view, or a newer one.
+    FetchView {
+        version: u64,
+    },
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.

@@ -76,6 +76,26 @@ impl Cluster {
         last.1.clone()
     }
 
+    /// Has all nodes that respond install the changes that the root leader has made so far. The others
+    /// get them with a heartbeat, so a failure is no error.
+    pub(crate) async fn publish_view(&self) {
+        if let Err(error) = self.catch_up_with_root().await {
+            tracing::debug!(%error, "cannot fetch the view to publish");
+            return;
+        }
+        let view = self.view();
+        let version = view.cluster.version;
+        let members = view.members().map(|info| info.node);
+        let others = members.filter(|node| *node != self.local.id && !view.is_silent(*node));
+        let calls = others.map(async |node| {
+            let request = call::FetchView { version };
+            if let Err(error) = self.peers.call(node, request, HEARTBEAT_TIMEOUT).await {
+                tracing::debug!(%node, %error, "cannot publish the view");
+            }
+        });
+        join_all(calls).await;
+    }
+
     /// Installs the root leader's cluster view, if it is newer.
     pub(super) async fn fetch_view_from_leader(&self) -> Result<()> {
         let known = self.view().cluster.version;

@@ -6,13 +6,10 @@ use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
 use crate::cluster::usage::cache::UsageCache;
 use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{
-    GroupId, NodeId, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, ReadLevel, Uid, Usage,
-};
+use dfs_core::types::{GroupId, NodeId, QuotaExcess, QuotaHolder, QuotaId, ReadLevel, Uid, Usage};
 use dfs_env::worker::{Errors, Worker};
 use dfs_proto::quota::{QuotaInfo, QuotaSubject, UsageReport, UsageTotals};
 use dfs_proto::{Op, call};
-use dfs_root::RootCommand;
 use dfs_shard::quotas::{self, DirUsage};
 use dfs_shard::schema::command::{MaintenanceTask, Principal};
 use dfs_shard::schema::quotas::QuotaTask;
@@ -386,15 +383,6 @@ impl Cluster {
             quotas.extend(self.user_quotas(None));
         }
         quotas
-    }
-
-    /// Changes the quota of a user. Other nodes learn of it with their next heartbeat.
-    pub(crate) async fn set_user_quota(&self, user: String, change: QuotaChange) -> Result<()> {
-        self.root_command(RootCommand::SetUserQuota { user, change })
-            .await?;
-        self.catch_up_with_root()
-            .await
-            .map_err(Error::unknown_outcome)
     }
 }
 

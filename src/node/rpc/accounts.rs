@@ -116,10 +116,13 @@ impl Node {
         Ok(keys)
     }
 
-    /// Proposes a change of users, groups, keys or tokens.
+    /// Changes users, groups, keys or tokens. The next request may go to any node, so this returns
+    /// only once those that respond know.
     pub(super) async fn change_accounts(&self, command: RootCommand) -> Result<RootOutput> {
         self.cluster.catch_up_with_root().await?;
-        self.cluster.root_command(command).await
+        let output = self.cluster.root_command(command).await?;
+        self.cluster.publish_view().await;
+        Ok(output)
     }
 
     pub(super) async fn add_group(&self, name: String, gid: Option<Gid>) -> Result<AdminResponse> {

@@ -161,7 +161,8 @@ impl Node {
             }
             AdminRequest::SetUserQuota { user, change } => {
                 let done = format!("changed the quota of user {user}");
-                self.cluster.set_user_quota(user, change).await?;
+                let command = RootCommand::SetUserQuota { user, change };
+                self.change_accounts(command).await?;
                 Ok(AdminResponse::Done(done))
             }
             AdminRequest::Diagnose(node) => {
@@ -183,9 +184,8 @@ impl Node {
                 Ok(AdminResponse::Done(format!("removed token {id:016x}")))
             }
             AdminRequest::RemoveUser(name) => {
-                self.cluster
-                    .root_command(RootCommand::RemoveUser(name.clone()))
-                    .await?;
+                let command = RootCommand::RemoveUser(name.clone());
+                self.change_accounts(command).await?;
                 Ok(AdminResponse::Done(format!(
                     "removed user {name}; open connections are closed within seconds"
                 )))

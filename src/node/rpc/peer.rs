@@ -168,6 +168,10 @@ impl Node {
                 let newer = view.version > known;
                 Ok(PeerResponse::View(newer.then(|| Box::new(view))))
             }
+            PeerRequest::FetchView { version } => {
+                self.cluster.fetch_view(version).await?;
+                Ok(PeerResponse::Done)
+            }
             PeerRequest::Root(command) => {
                 let reply = self.cluster.root_command_from_peer(from, &command).await?;
                 Ok(PeerResponse::Root(codec::encode(&reply).into()))

@@ -137,7 +137,7 @@ fn a_change_of_groups_holds_on_an_open_connection() {
 
 /// The fourth node is not in the root group, and so has no key-encryption key.
 #[test]
-fn every_node_verifies_a_key_until_it_is_removed() {
+fn every_node_knows_of_keys_and_groups_once_the_command_has_returned() {
     let cluster = Cluster::start(4);
     let dfs = |line: &str| dfs(&cluster, line);
     log_in(&cluster, "ann");
@@ -185,10 +185,17 @@ fn every_node_verifies_a_key_until_it_is_removed() {
     for (line, key) in [(&*remove_key, &keys[0]), ("user rm ann", &keys[1])] {
         dfs(line).ok();
         for node in 0..4 {
-            until(WITHIN, "the node rejects the key", || {
-                check(node, key, text(key, "secret_key")).status == 5
-            });
+            check(3 - node, key, text(key, "secret_key")).fails(5);
         }
     }
     check(3, &own, text(&own, "secret_key")).ok();
+
+    // The fourth node would otherwise learn of a change only with its next heartbeat.
+    log_in(&cluster, "bob");
+    for count in 1..=4 {
+        dfs(&format!("group create g{count}")).ok();
+        dfs(&format!("user set bob --add-group g{count}")).ok();
+        let me = cluster.dfs_at(3, &["--identity", "bob", "--json", "whoami"]);
+        assert_eq!(me.json()["groups"].as_array().unwrap().len(), count);
+    }
 }
