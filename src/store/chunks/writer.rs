@@ -344,8 +344,9 @@ impl ChunkWriter {
         let Some(file) = self.file.as_mut().filter(|_| !self.unwritten.is_empty()) else {
             return Ok(());
         };
-        self.unwritten_bytes = 0;
-        let _turn = self.store.core.io.share.admit(self.is_background).await;
+        let bytes = std::mem::take(&mut self.unwritten_bytes);
+        let share = &self.store.core.io.share;
+        let _turn = share.admit(self.is_background, bytes).await;
         let written = file.append(std::mem::take(&mut self.unwritten)).await;
         written.map_err(|e| (self.store.core.guard).failed_write("write chunk", &file.path, &e))
     }
@@ -406,7 +407,9 @@ impl ChunkWriter {
         let path = temporary.path.clone();
         let rest = std::mem::take(&mut self.unwritten);
         let is_background = self.is_background;
-        let turn = core.io.share.admit(is_background).await;
+        // The sync may have to write all of the file.
+        let bytes = footer.encoding.stored_len.into();
+        let turn = core.io.share.admit(is_background, bytes).await;
         let synced = temporary.finish(&core.io, rest, hashes, &footer).await;
         drop(turn);
         synced.map_err(|e| core.guard.failed_write("sync chunk", &path, &e))?;
@@ -423,7 +426,7 @@ impl ChunkWriter {
         self.file = None;
         let permit = self.permit.take();
         let task = async move {
-            let _turn = core.io.share.admit(is_background).await;
+            let _turn = core.io.share.admit(is_background, 0).await;
             let installed = core.install_file(&path, id, encoding).await;
             if installed.is_err() {
                 let _ = core.env.disk.remove(&path).await;

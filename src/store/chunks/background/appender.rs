@@ -399,7 +399,7 @@ async fn next_background_batch(
         };
         let _ = tokio::time::timeout(BACKGROUND_DELAY_MAX, filling).await;
     }
-    let turn = core.io.share.turn().await;
+    let turn = core.io.share.turn(REPAIR_BATCH_BYTES).await;
     while !is_full(&batch)
         && let Ok(op) = queue.try_recv()
     {

@@ -131,7 +131,7 @@ async fn read_run((disk, store): &Working, run: &[RecordHeader]) -> Option<Vec<W
     let start = run.first()?.offset;
     let len = run.last()?.data_range().end - start;
     let file = core.packs.file(run[0].pack).await.ok()?;
-    let turn = core.io.share.turn().await;
+    let turn = core.io.share.turn(len).await;
     let bytes = file.read_once(start, len as usize).await.ok()?;
     drop(turn);
     let mut intact = Vec::new();

@@ -166,13 +166,13 @@ impl PlannedReads {
         }
         *self.last_run.lock() = Run::default();
         let mut bytes = Bytes::new();
-        let _turn = self.io.share.admit(self.plan.is_background).await;
+        let len = range.end - range.start;
+        let _turn = self.io.share.admit(self.plan.is_background, len).await;
         if self.plan.is_background {
             let Ok(_permit) = self.io.background_runs.clone().try_acquire_owned() else {
                 return;
             };
-            let len = (range.end - range.start) as usize;
-            if let Ok(read) = file.read_once(range.start, len).await {
+            if let Ok(read) = file.read_once(range.start, len as usize).await {
                 bytes = Bytes::from_owner(RunBuffer {
                     bytes: read,
                     _permit,
@@ -194,7 +194,7 @@ impl PlannedReads {
         if let Some(bytes) = prefetched {
             return Ok(bytes);
         }
-        let _turn = self.io.share.turn().await;
+        let _turn = self.io.share.turn(len as u64).await;
         file.read_once(at, len).await
     }
 

@@ -4,6 +4,7 @@
 //! a pause follows each turn. Otherwise the turns follow each other at once, one at a time if the disk
 //! seeks. Clients never wait here, and turns are granted in order, so nothing starves.
 
+use dfs_core::limits::MIB;
 use dfs_env::Clock;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -16,8 +17,10 @@ const CONTENDED_FOR: Duration = Duration::from_millis(500);
 /// The pause is this multiple of the turn. Clients need more than half of the disk's time to keep half
 /// of their rate, because a short read waits for the rest of a long run.
 const PAUSE_FACTOR: u32 = 4;
-/// The pause after a commit of 8 MiB to a hard disk. A longer turn has mostly waited for clients.
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// What a hard disk needs for a turn: two seeks, and the transfer at 160 MiB/s. A turn that takes longer
+/// has waited for clients, which counts as part of its pause.
+const SEEK_TIME: Duration = Duration::from_millis(16);
+const TRANSFER_BYTES_PER_MS: u64 = 160 * MIB / 1_000;
 /// Shorter pauses are added up, because timers round them up to a millisecond.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
 
@@ -33,6 +36,8 @@ pub(crate) struct DiskShare {
 pub(crate) struct Turn<'a> {
     clock: &'a dyn Clock,
     began: Duration,
+    /// The most of its duration that counts as its own work.
+    work_max: Duration,
     /// `None` if it delays no other turn.
     resume_at: Option<MutexGuard<'a, Duration>>,
 }
@@ -52,11 +57,11 @@ impl DiskShare {
         *self.contended_until.lock() = self.clock.now() + CONTENDED_FOR;
     }
 
-    /// Waits for a turn of background work. The caller must hold neither another turn nor the lock
+    /// Waits for a turn that transfers up to `bytes`. The caller must hold neither another turn nor the lock
     /// `appending`, and must wait for nothing but this disk during the turn.
-    pub async fn turn(&self) -> Turn<'_> {
+    pub async fn turn(&self, bytes: u64) -> Turn<'_> {
         if !self.seeks && !self.is_contended() {
-            return self.begin(None);
+            return self.begin(bytes, None);
         }
         let mut resume_at = self.resume_at.lock().await;
         let pause = resume_at.saturating_sub(self.clock.now());
@@ -65,26 +70,27 @@ impl DiskShare {
         } else if pause >= PAUSE_MIN {
             tokio::time::sleep(pause).await;
         }
-        self.begin(Some(resume_at))
+        self.begin(bytes, Some(resume_at))
     }
 
     /// Admits a client's request at once, and background work in its turn.
-    pub async fn admit(&self, is_background: bool) -> Turn<'_> {
+    pub async fn admit(&self, is_background: bool, bytes: u64) -> Turn<'_> {
         if is_background {
-            return self.turn().await;
+            return self.turn(bytes).await;
         }
         self.record_client();
-        self.begin(None)
+        self.begin(bytes, None)
     }
 
     fn is_contended(&self) -> bool {
         self.clock.now() < *self.contended_until.lock()
     }
 
-    fn begin<'a>(&'a self, resume_at: Option<MutexGuard<'a, Duration>>) -> Turn<'a> {
+    fn begin<'a>(&'a self, bytes: u64, resume_at: Option<MutexGuard<'a, Duration>>) -> Turn<'a> {
         Turn {
             clock: &*self.clock,
             began: self.clock.now(),
+            work_max: SEEK_TIME + Duration::from_millis(bytes / TRANSFER_BYTES_PER_MS),
             resume_at,
         }
     }
@@ -94,8 +100,8 @@ impl Drop for Turn<'_> {
     fn drop(&mut self) {
         if let Some(resume_at) = self.resume_at.as_deref_mut() {
             let took = self.clock.now().saturating_sub(self.began);
-            let pause = PAUSE_MAX.min(took.saturating_mul(PAUSE_FACTOR));
-            *resume_at = self.began.max(*resume_at) + took + pause;
+            let work = took.min(self.work_max);
+            *resume_at = self.began.max(*resume_at) + work + work * PAUSE_FACTOR;
         }
     }
 }
@@ -106,14 +112,14 @@ mod tests {
     use futures::future::join_all;
     use tokio::time::{Instant, sleep};
 
-    /// Returns the milliseconds that 11 concurrent runs of this duration take.
+    /// Returns the milliseconds that 11 concurrent runs of 4 MiB and this duration take.
     async fn total_ms(seeks: bool, has_clients: bool, run_ms: u64) -> u128 {
         let share = &DiskShare::new(dfs_env::sim::env(1).0.clock, seeks);
         let began = Instant::now();
         let use_disk = move || has_clients.then(|| share.record_client());
         use_disk();
         let runs = (0..11).map(|_| async move {
-            let _turn = share.turn().await;
+            let _turn = share.turn(4 * MIB).await;
             sleep(Duration::from_millis(run_ms)).await;
             use_disk();
         });
@@ -127,7 +133,9 @@ mod tests {
         assert_eq!(total_ms(true, false, 30).await, 11 * 30);
         for seeks in [false, true] {
             assert_eq!(total_ms(seeks, true, 30).await, 11 * 30 + 10 * 120);
-            assert_eq!(total_ms(seeks, true, 400).await, 11 * 400 + 10 * 250);
+            // Of a longer run, 41 ms are its own.
+            assert_eq!(total_ms(seeks, true, 100).await, 10 * 5 * 41 + 100);
+            assert_eq!(total_ms(seeks, true, 400).await, 11 * 400);
         }
     }
 }

@@ -69,7 +69,7 @@ impl PackWalk {
         let Some(file) = self.file.clone().filter(|_| is_needed) else {
             return Ok(0);
         };
-        let turn = core.io.share.turn().await;
+        let turn = core.io.share.turn(len).await;
         let read = file.read_once(from, len as usize).await.unwrap_or_default();
         drop(turn);
         if (read.len() as u64) < len {
