@@ -26,6 +26,7 @@
 //!   recovery         the nodes and replicas that recoveries have excluded
 //!   set-aside/       Raft snapshots of the replicas that a recovery did not choose
 //!   damaged-chunks   the quarantine of corrupt chunks
+//!   write-intents    the packs that may have tombstones which the index lacks
 //!   probe            written to find out when a hung disk responds again
 //!   scrubbed         scrub progress
 //!   reserve          reserved space, so that deletes work on a full disk

@@ -4,6 +4,7 @@
 use crate::chunks::corruption::{Corruption, ReadFailure};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::Index;
+use crate::chunks::index::intents::WriteIntents;
 use crate::chunks::index::rows::Location;
 use crate::chunks::io::{DiskIo, PlannedReads, ReadPlan};
 use crate::chunks::large::LargeFiles;
@@ -33,6 +34,7 @@ pub(super) struct Core {
     pub options: ChunkOptions,
     pub guard: Arc<FailStop>,
     pub index: Index,
+    pub intents: WriteIntents,
     pub packs: Packs,
     pub io: Arc<DiskIo>,
     pub large: LargeFiles,
@@ -143,6 +145,7 @@ impl Core {
         if tombstones.is_empty() {
             return Ok(0);
         }
+        self.intents.record(&self.index, &[pack]).await?;
         let packs = &self.packs;
         match packs
             .write_tombstones(pack, row.tombstones, &tombstones)

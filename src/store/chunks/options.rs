@@ -58,6 +58,9 @@ pub struct ChunkOptions {
     pub open_chunks_max: usize,
     /// Maximum number of packs kept open.
     pub open_packs_max: usize,
+    /// A start reads this many of the newest packs, and about as many that have changed; at least 1. It
+    /// trusts the index for the others, until a read or the scrub finds otherwise.
+    pub recent_packs: usize,
     /// Number of unflushed index changes (about 100 bytes each) that forces a flush.
     pub index_changes_max: usize,
     /// Maximum time before index changes are flushed.
@@ -92,6 +95,8 @@ impl Default for ChunkOptions {
             large_writers_max: CHUNK_WRITERS_MAX,
             open_chunks_max: 256,
             open_packs_max: 256,
+            // Together a few seconds of a hard disk.
+            recent_packs: 128,
             index_changes_max: 16_384,
             index_flush_after: Duration::from_secs(1),
             compact_in_background: true,
@@ -146,6 +151,7 @@ impl ChunkOptions {
         assert!(self.pack_chunk_bytes_max <= self.queued_bytes_max);
         assert!(self.pack_chunk_bytes_max <= RECORD_FRAGMENT_BYTES_MAX);
         assert!(self.run_bytes > 0 && self.run_bytes.is_multiple_of(self.slice_bytes));
+        assert!(self.recent_packs > 0);
         assert!(self.chunk_bytes_max <= u64::from(u32::MAX));
     }
 }

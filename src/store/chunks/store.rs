@@ -6,6 +6,7 @@ use crate::chunks::check::{self, ReadRecords};
 use crate::chunks::core::{Core, stopped};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::Index;
+use crate::chunks::index::intents::WriteIntents;
 use crate::chunks::index::rows::{ChunkUsage, Location};
 use crate::chunks::io::{DiskIo, ReadPlan};
 use crate::chunks::large::LargeFiles;
@@ -59,6 +60,8 @@ impl ChunkStore {
             let guard = Arc::new(FailStop::new(options.on_fatal.clone()));
             let index = Index::open(env.clone(), index, guard.clone()).await?;
             let disk = env.disk.clone();
+            let recent = options.recent_packs;
+            let intents = WriteIntents::open(disk.clone(), dir, guard.clone(), recent).await?;
             let packs = Packs::new(
                 disk,
                 dir.join("packs"),
@@ -77,6 +80,7 @@ impl ChunkStore {
                 options,
                 guard,
                 index,
+                intents,
                 packs,
                 io,
                 large,

@@ -350,6 +350,9 @@ impl Appender {
                 .or_default()
                 .push(removal);
         }
+        // One write of the list for all. If that fails, so does each pack below.
+        let packs = Vec::from_iter(by_pack.keys().copied());
+        let _ = self.core.intents.record(&self.core.index, &packs).await;
         for (pack, removals) in by_pack {
             let offsets: Vec<u64> = removals.iter().map(|it| it.address.offset).collect();
             let done = self.core.write_tombstones(pack, &offsets).await;

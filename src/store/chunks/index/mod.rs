@@ -10,9 +10,11 @@
 //! index ([`Index::reset`]).
 //!
 //! `rows` defines what the index stores, `engine` how it is stored, and `batch` stages changes.
+//! `intents` tells recovery which packs may be ahead of it.
 
 pub(super) mod batch;
 mod engine;
+pub(super) mod intents;
 pub(super) mod rows;
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::engine::{chunk_key, clear, get_row, list_merged, load, ops};
@@ -132,6 +134,10 @@ impl Index {
 
     pub fn rows(&self) -> BTreeMap<u64, PackRow> {
         self.memory.lock().rows.clone()
+    }
+
+    pub fn pack_count(&self) -> usize {
+        self.memory.lock().rows.len()
     }
 
     pub fn dead_bytes(&self) -> u64 {

@@ -22,6 +22,7 @@ pub(super) async fn recover(core: &Core) -> Result<Recovered> {
         found = update_index(core).await?;
     }
     core.index.flush_if_space().await?;
+    core.intents.record(&core.index, &[]).await?;
     Ok(found)
 }
 

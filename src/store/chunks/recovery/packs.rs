@@ -41,7 +41,7 @@ struct PackRecovery {
     retired: bool,
 }
 
-/// Recovers all packs, oldest first.
+/// Recovers the packs that may be ahead of the index, oldest first.
 pub(super) async fn recover_packs(core: &Core, out: &mut Recovered) -> Result<()> {
     let (packs, others) = core.packs.list().await?;
     for path in others {
@@ -52,7 +52,12 @@ pub(super) async fn recover_packs(core: &Core, out: &mut Recovered) -> Result<()
     // new pack would count as indexed.
     out.next_pack = newest.saturating_add(1).max(core.index.packs_end());
     let mut opened = BTreeSet::new();
+    let indexed = core.intents.indexed_packs(&core.index);
     for &pack in &packs {
+        if indexed.contains(&pack) && pack != newest {
+            opened.insert(pack);
+            continue;
+        }
         if let Err(e) = core.packs.file(pack).await
             && is_corruption(&e)
         {

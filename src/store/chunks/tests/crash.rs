@@ -1,8 +1,11 @@
 //! Cuts the power at every disk operation of a script, and checks that all acknowledged changes
 //! survive.
 
+use crate::chunks::options::ChunkOptions;
 use crate::chunks::tests::samples::{CODE, CODED_BYTES, SampleFragment, TWO_REPLICAS, text};
-use crate::chunks::tests::{Fixture, INDEX, dump, get, id_of, put, sample, small_options};
+use crate::chunks::tests::{
+    Fixture, INDEX, dump, get, id_of, put, quick_start_options, sample, small_options,
+};
 use bytes::Bytes;
 use dfs_core::types::{Compression, FragmentId};
 use dfs_env::sim::SimDisk;
@@ -84,10 +87,15 @@ async fn remove(fixture: &Fixture, expected: &mut Expectations, bytes: &Bytes) -
     Some(())
 }
 
-async fn check_invariants(disk: SimDisk, expected: &Expectations, what: &str) {
+async fn check_invariants(
+    disk: SimDisk,
+    expected: &Expectations,
+    what: &str,
+    options: fn() -> ChunkOptions,
+) {
     // Recover twice: with the existing index, and from an empty one.
     let rebuilt = disk.if_crashed(0);
-    let fixture = Fixture::open(disk, INDEX, small_options()).await.unwrap();
+    let fixture = Fixture::open(disk, INDEX, options()).await.unwrap();
     for (id, (state, bytes)) in expected {
         let have = fixture.store.have(*id).await.unwrap();
         match state {
@@ -116,7 +124,7 @@ async fn check_invariants(disk: SimDisk, expected: &Expectations, what: &str) {
         "{what}"
     );
     let kept = dump(&fixture.store).await;
-    let other = Fixture::open(rebuilt, "/node/empty", small_options())
+    let other = Fixture::open(rebuilt, "/node/empty", options())
         .await
         .unwrap();
     assert_eq!(dump(&other.store).await, kept, "{what}: invariant 4");
@@ -133,7 +141,18 @@ async fn check_invariants(disk: SimDisk, expected: &Expectations, what: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn acknowledged_changes_survive_a_power_cut_at_every_operation() {
-    let fixture = Fixture::new(5).await;
+    cut_the_power_at_every_operation(small_options).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn they_also_survive_it_if_a_start_skips_packs() {
+    cut_the_power_at_every_operation(quick_start_options).await;
+}
+
+async fn cut_the_power_at_every_operation(options: fn() -> ChunkOptions) {
+    let fixture = Fixture::open(SimDisk::new(5), INDEX, options())
+        .await
+        .unwrap();
     let opened = fixture.handles.disk.mutations();
     let mut expected = Expectations::new();
     script(&fixture, &mut expected).await.unwrap();
@@ -145,7 +164,7 @@ async fn acknowledged_changes_survive_a_power_cut_at_every_operation() {
         let disk = SimDisk::new(5);
         disk.crash_at(at);
         let mut expected = Expectations::new();
-        if let Ok(fixture) = Fixture::open(disk.clone(), INDEX, small_options()).await {
+        if let Ok(fixture) = Fixture::open(disk.clone(), INDEX, options()).await {
             let finished = script(&fixture, &mut expected).await;
             assert_eq!(finished.is_none(), at <= mutations, "at {at}");
             fixture.handles.spawn.stop();
@@ -156,6 +175,7 @@ async fn acknowledged_changes_survive_a_power_cut_at_every_operation() {
                 crashed,
                 &expected,
                 &format!("power cut at {at}, variant {variant}"),
+                options,
             )
             .await;
         }
@@ -186,6 +206,7 @@ async fn recovery_survives_a_power_cut_at_every_operation() {
             again.crash(),
             &expected,
             &format!("power cut at {at} of the recovery"),
+            small_options,
         )
         .await;
     }

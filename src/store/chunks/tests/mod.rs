@@ -14,6 +14,7 @@ mod packed_fragments;
 mod reads;
 mod real;
 mod samples;
+mod write_intents;
 
 use crate::chunks::disks::{ChunkCheckReport, ChunkDisks};
 use crate::chunks::index::rows::{ChunkTotals, Location, PackRow};
@@ -46,6 +47,14 @@ pub(super) fn small_options() -> ChunkOptions {
         index_changes_max: 16,
         compact_in_background: false,
         ..ChunkOptions::default()
+    }
+}
+
+/// Like [`small_options`], but a start reads as few packs as it can.
+fn quick_start_options() -> ChunkOptions {
+    ChunkOptions {
+        recent_packs: 1,
+        ..small_options()
     }
 }
 

@@ -4,7 +4,8 @@ use crate::chunks::hash::{FIRST_HASH, next_page};
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::tests::samples::{CODE, CODED_BYTES, SampleFragment, TWO_REPLICAS, text};
 use crate::chunks::tests::{
-    Fixture, INDEX, dump, fragment_options, outboard_options, sample, small_options,
+    Fixture, INDEX, dump, fragment_options, outboard_options, quick_start_options, sample,
+    small_options,
 };
 use bytes::Bytes;
 use dfs_core::error::Code;
@@ -181,14 +182,14 @@ proptest! {
     #[test]
     fn any_sequence_of_operations_behaves_as_a_map(
         steps in prop::collection::vec(step(), 1..60),
-        options in 0..3usize,
+        options in 0..4usize,
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
             .build()
             .unwrap();
-        let options = [small_options, outboard_options, fragment_options][options];
+        let options = [small_options, quick_start_options, outboard_options, fragment_options][options];
         runtime.block_on(run(options(), steps));
     }
 }
