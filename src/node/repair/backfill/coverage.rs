@@ -4,6 +4,8 @@
 //! # Rules
 //! 1. A copy outside the acting set counts only on a handoff node of the newest epoch. Readers look
 //!    there also once the older epochs are closed, and a draining node is never one.
+//!    An erasure-coded fragment also counts on an owner that lacks its own, because readers ask all
+//!    owners. A ring change can swap the fragments of two full nodes, and neither can go first.
 //! 2. A node counts once, whatever it stores of the chunk.
 //! 3. Replicas are interchangeable, so no owner's replica is covered until all are.
 //! 4. Nothing is covered unless the chunk is readable, and one owner has its part, as a commit requires.
@@ -38,18 +40,30 @@ impl<'a> Coverage<'a> {
         ChunkSurvey::new(chunk, len, asked)
     }
 
+    /// Returns where owners that lack their fragments may have each other's. A survey asks these only
+    /// afterwards, because most chunks have none.
+    pub fn swapped_places(view: &ClusterState, survey: &ChunkSurvey) -> Placement {
+        let lacking = lacking_owners(&view.acting_set(survey.chunk), survey);
+        let mut places = Placement::new();
+        for (node, own) in &lacking {
+            let others = lacking.iter().filter(|(_, fragment)| fragment != own);
+            places.extend(others.map(|(_, fragment)| (*node, *fragment)));
+        }
+        places
+    }
+
     /// Evaluates a survey that has asked at least the nodes of [`Coverage::survey`].
     pub fn of(view: &'a ClusterState, survey: &'a ChunkSurvey) -> Coverage<'a> {
         let acting_set = view.acting_set(survey.chunk);
         let handoff_places = view.handoff_nodes(survey.chunk, &nodes_of(&acting_set));
-        let mut lacking = acting_set.clone();
-        lacking.retain(|it| !survey.holders.contains(it) && !survey.unresponsive.contains(&it.0));
+        let swapped_places = Coverage::swapped_places(view, survey);
+        let mut lacking = lacking_owners(&acting_set, survey);
         // All owners must assign a node with two fragments alike.
         lacking.sort_by_key(|(node, fragment)| (fragment.index, *node));
         let mut handed_off = Placement::new();
         let mut uncovered = Placement::new();
         for (owner, fragment) in lacking {
-            let copy = handoff_places.iter().find(|place| {
+            let copy = handoff_places.iter().chain(&swapped_places).find(|place| {
                 place.1 == fragment
                     && survey.holders.contains(place)
                     && handed_off.iter().all(|(node, _)| *node != place.0)
@@ -110,6 +124,13 @@ impl<'a> Coverage<'a> {
         });
         targets
     }
+}
+
+/// Returns the places of an acting set whose nodes have responded that they are empty.
+fn lacking_owners(acting_set: &Placement, survey: &ChunkSurvey) -> Placement {
+    let mut lacking = acting_set.clone();
+    lacking.retain(|it| !survey.holders.contains(it) && !survey.unresponsive.contains(&it.0));
+    lacking
 }
 
 #[cfg(test)]
@@ -195,6 +216,22 @@ mod tests {
         let coverage = Coverage::of(&view, &survey);
         assert!(!coverage.covers(owner, fragment));
         assert_eq!(coverage.targets(owner, fragment).len(), 1);
+    }
+
+    /// Rules 1 and 2.
+    #[test]
+    fn owners_make_up_for_each_other_only_while_they_lack_their_own_fragments() {
+        let view = test_state(test_nodes("- - -"), &[]);
+        let (mut survey, owners) = without(&view, "2+1", 0, 2);
+        let first = owners[0];
+        let second = owners[1];
+        let swapped = [(first.0, second.1), (second.0, first.1)];
+        assert_eq!(Coverage::swapped_places(&view, &survey)[..], swapped);
+        survey.holders.extend(swapped);
+        let coverage = Coverage::of(&view, &survey);
+        assert!(coverage.covers(first.0, first.1) && coverage.covers(second.0, second.1));
+        survey.holders.push(first);
+        assert!(!Coverage::of(&view, &survey).covers(second.0, second.1));
     }
 
     /// Rule 4.

@@ -107,10 +107,24 @@ impl Repair {
             // Before asking, so that no later loss of a disk there goes unnoticed.
             self.backfill.set_relies_on_handoffs(true);
         }
-        self.chunks
-            .survey(&mut surveys, ChunkCheck::IndexOnly)
-            .await;
+        self.survey_coverage(view, &mut surveys).await;
         surveys
+    }
+
+    /// Runs surveys that were made by [`Coverage::survey`], and adds the swapped fragments.
+    async fn survey_coverage(&self, view: &ClusterState, surveys: &mut [ChunkSurvey]) {
+        let check = ChunkCheck::IndexOnly;
+        self.chunks.survey(surveys, check).await;
+        let mut swaps = Vec::with_capacity(surveys.len());
+        for survey in surveys.iter() {
+            let mut places = Coverage::swapped_places(view, survey);
+            places.retain(|place| !survey.asked.contains(place));
+            swaps.push(ChunkSurvey::new(survey.chunk, survey.len, places));
+        }
+        self.chunks.survey(&mut swaps, check).await;
+        for (survey, swap) in surveys.iter_mut().zip(swaps) {
+            survey.holders.extend(swap.holders);
+        }
     }
 
     /// Replaces each survey that has found too little with one of all nodes.
@@ -201,7 +215,7 @@ impl Repair {
                 wider.push(Coverage::survey(view, survey.chunk, survey.len));
             }
         }
-        self.chunks.survey(&mut wider, ChunkCheck::IndexOnly).await;
+        self.survey_coverage(view, &mut wider).await;
         for ((at, lacking), found) in short.into_iter().zip(&wider) {
             let mut copies = Coverage::of(view, found).handed_off;
             for (_, fragment) in lacking {
