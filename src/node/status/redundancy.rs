@@ -90,8 +90,8 @@ impl Resilience<'_> {
         let is_moving = view.rings.iter().count() > 1;
         let is_complete = |(age, heartbeat): &(u64, &NodeHeartbeat)| {
             let repair = heartbeat.repair.as_ref();
-            let counted =
-                repair.and_then(|repair| repair.counted_ms_ago.filter(|_| repair.missing == 0));
+            // A further failure takes nothing from a chunk that is lost.
+            let counted = repair.and_then(|it| it.counted_ms_ago.filter(|_| it.missing == it.lost));
             let scan_age = counted.map(|ago| Duration::from_millis(ago.saturating_add(*age)));
             scan_age.is_some_and(|age| scan_age_max.is_none_or(|most| age <= most))
                 && (!is_moving || heartbeat.clean_epoch >= view.newest_epoch())

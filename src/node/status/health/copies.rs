@@ -2,6 +2,7 @@
 //! reports the chunks that belong on it and are missing.
 
 use crate::cluster::liveness::rejects_chunks;
+use crate::cluster::topology::exposure::acknowledged_tolerance;
 use crate::cluster::topology::exposure::chunks_with;
 use crate::status::health::checks::{Facts, critical, warning};
 use dfs_core::limits::COPIES;
@@ -28,6 +29,7 @@ pub(super) fn summarize(
     let lost_files = check_lost(facts, ring.lost, checks);
     check_missing(facts, ring, checks);
     check_misplaced(ring, checks);
+    check_writable(facts, &available, checks);
     check_unplaced(facts, &unplaced, available.len(), checks);
     check_ring_membership(facts, checks);
     check_moves(facts, &available, checks);
@@ -178,6 +180,25 @@ fn check_misplaced(ring: RingHealth, checks: &mut Vec<HealthCheck>) {
         let what = format!("{copies} on other nodes for lack of space; no redundancy is lost");
         let hint = "`dfs repair` names the owners; give them another disk, or lower their weight";
         checks.push(warning("misplaced", "", what, hint));
+    }
+}
+
+/// Reports that nodes without space or working disks leave too few to acknowledge a new chunk.
+fn check_writable(facts: &Facts<'_>, available: &BTreeSet<NodeId>, checks: &mut Vec<HealthCheck>) {
+    let current = facts.current_heartbeats();
+    let rejecting = current.filter(|(node, _, it)| available.contains(node) && rejects_chunks(it));
+    let rejecting = rejecting.count();
+    let writable = available.len() - rejecting;
+    let tolerance = facts.view.tolerance;
+    let failures = acknowledged_tolerance(tolerance, Redundancy::default_for(tolerance.failures()));
+    let needed = facts.view.rings.newest().nodes().len().min(failures + 1);
+    if rejecting > 0 && writable < needed {
+        let takes = Count(writable as u64, "node takes", "nodes take");
+        let what =
+            format!("writes fail: {takes} new chunks, and the default redundancy needs {needed}");
+        let hint = "`dfs disk ls` shows the disks; replace those that have failed, free space, or add \
+                    a node";
+        checks.push(critical("writes_rejected", "", what, hint));
     }
 }
 

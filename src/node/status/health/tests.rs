@@ -10,7 +10,7 @@ use crate::status::observe::Observed;
 use dfs_core::types::{ClusterId, DfsPath, FileVersion, GroupId, NodeId, ReplicaId};
 use dfs_proto::{
     ClusterStatus, GroupLocation, Health, LostFile, LostFiles, NodeHeartbeat, NodeInfo, NodeState,
-    RepairInfo, StoredChunks, ToleranceStatus, VersionState, WeakPolicies,
+    RepairInfo, Severity, StoredChunks, ToleranceStatus, VersionState, WeakPolicies,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -218,6 +218,31 @@ fn copies_that_a_full_node_lacks_are_not_being_replicated() {
     let check = checks.find(|it| it.code == "under_replicated").unwrap();
     let expected = "2 copies of chunks are missing on nodes that take no new data";
     assert_eq!(check.message, expected);
+}
+
+#[test]
+fn too_few_nodes_with_a_working_chunk_disk_are_red() {
+    let mut world = World::new();
+    for (node, expected) in [(1, vec![]), (2, vec![Severity::Critical])] {
+        world.heartbeat(node).chunk_space = Some(dfs_proto::ChunkSpace {
+            total: 0,
+            available: 0,
+            is_full: true,
+        });
+        let checks = world.status().checks.into_iter();
+        let rejected = checks.filter(|it| it.code == "writes_rejected");
+        assert_eq!(Vec::from_iter(rejected.map(|it| it.severity)), expected);
+    }
+}
+
+#[test]
+fn a_lost_chunk_costs_the_others_no_tolerance() {
+    let mut world = World::new();
+    let tolerated = world.status().tolerated_by_redundancy;
+    world.lose(1, VersionState::Current, true);
+    assert_eq!(world.status().tolerated_by_redundancy, tolerated);
+    world.repair(1).missing += 1;
+    assert_ne!(world.status().tolerated_by_redundancy, tolerated);
 }
 
 #[test]
