@@ -5,7 +5,6 @@ use crate::node::Node;
 use crate::repair::space::capacity;
 use crate::status::redundancy::Resilience;
 use dfs_core::error::Result;
-use dfs_core::types::Redundancy;
 use dfs_proto::space::{Detail, SpaceReport, SpaceRequest, SpaceResponse};
 
 impl Node {
@@ -88,7 +87,8 @@ impl Node {
         }
         match heartbeats.and_then(|all| capacity::measure(&view, &all)) {
             Ok((usable, raw)) => {
-                report.usable = usable.0.get(&Redundancy::DEFAULT).copied();
+                let default = capacity::default_redundancy(&view);
+                report.usable = usable.0.get(&default).copied();
                 report.usable_by_redundancy = usable;
                 report.raw = (detail != Detail::Capacity).then_some(raw);
             }

@@ -3,7 +3,7 @@
 
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::view::{ClusterState, ring_epoch};
-use dfs_core::limits::{COPIES, FAILURES_MAX};
+use dfs_core::limits::FAILURES_MAX;
 use dfs_core::types::Redundancy;
 use dfs_proto::space::Size;
 use dfs_proto::{NodeHeartbeat, UsableSpace};
@@ -24,9 +24,20 @@ fn ring_members(view: &ClusterState) -> Vec<dfs_ring::Member> {
     members
 }
 
-/// Returns the copies that are stored of a chunk with the default redundancy.
+/// Returns the redundancy of new content without a policy of its own.
+pub(crate) fn default_redundancy(view: &ClusterState) -> Redundancy {
+    let default = Redundancy::default_for(view.tolerance.failures());
+    if view.redundancies().contains(&default) {
+        default
+    } else {
+        Redundancy::DEFAULT
+    }
+}
+
+/// Returns the copies that are stored of a chunk with that redundancy.
 pub(crate) fn copies(view: &ClusterState) -> u32 {
-    ring_members(view).len().clamp(1, COPIES) as u32
+    let width = default_redundancy(view).width();
+    ring_members(view).len().clamp(1, width) as u32
 }
 
 /// Returns the usable space of each redundancy in use and the raw space, or else why they are unknown.
