@@ -12,8 +12,10 @@ use dfs_json::admin::{LayoutEstimate, RepairEstimate};
 use std::time::Duration;
 
 const YEAR_SECONDS: f64 = 365.25 * 86_400.0;
-/// The share of a disk's time and of a link that repair gets. Clients keep the rest.
-const REPAIR_SHARE: f64 = 0.5;
+/// The share of its time that a disk in constant use gives to repair.
+const DISK_SHARE: f64 = 0.2;
+/// The share of a link that repair gets. Clients keep the rest.
+const LINK_SHARE: f64 = 0.5;
 /// The share of the sequential rate that a disk reaches with one seek for each batch of 8 MiB.
 const SEQUENTIAL_SHARE: f64 = 0.8;
 /// The average fill at which the first disks are full, since nodes are a few percent off their share.
@@ -194,10 +196,10 @@ impl Layout {
             Target::OtherNodes => (others, others * self.disks),
             Target::Replacement(disks) => (1, disks),
         };
-        let disk_rate = self.disk_rate as f64 * SEQUENTIAL_SHARE * REPAIR_SHARE;
+        let disk_rate = self.disk_rate as f64 * SEQUENTIAL_SHARE * DISK_SHARE;
         let read = self.chunk_bytes as f64;
         let written = read / self.stored_as().needed() as f64;
-        let receiving = read / (nodes as f64 * self.network_rate as f64 * REPAIR_SHARE);
+        let receiving = read / (nodes as f64 * self.network_rate as f64 * LINK_SHARE);
         let reading = read / ((others * self.disks) as f64 * disk_rate);
         let writing = written / (disks as f64 * disk_rate);
         let (on_disks, replacement) = match target {
@@ -246,9 +248,10 @@ impl Layout {
                 exact_duration(self.detection)
             ),
             format!(
-                "It gets {} % of each link of {}/s and of each disk, which reaches {} % of {}/s.",
-                percent(REPAIR_SHARE),
+                "It gets {} % of each link of {}/s, and {} % of each disk, which reaches {} % of {}/s.",
+                percent(LINK_SHARE),
                 size(self.network_rate),
+                percent(DISK_SHARE),
                 percent(SEQUENTIAL_SHARE),
                 size(self.disk_rate)
             ),
@@ -279,7 +282,7 @@ mod tests {
             fill: 0.5,
             redundancy: redundancy.parse().unwrap(),
             chunk_bytes: 16 * MIB,
-            disk_rate: 250 * MIB,
+            disk_rate: 625 * MIB,
             network_rate: 100 * GIB,
             disk_failures: 0.02,
             node_failures: 0.02,
