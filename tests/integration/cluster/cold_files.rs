@@ -96,6 +96,54 @@ mod slow {
     use super::*;
 
     #[test]
+    fn a_conversion_crosses_shards_at_a_full_quota_and_outlives_its_leader() {
+        let mut cluster = Cluster::start_with(3, &[("DFS_OFFLINE_AFTER", "60s")]);
+        dfs(&cluster, "mkdir -p /tree/a /tree/b").ok();
+        dfs(&cluster, "shard split /tree/b").ok();
+        dfs(&cluster, "policy set /tree --ec 2+1 --after 30d").ok();
+        let names = (0..24).map(|at| format!("{}/{at}", ["a", "b"][at % 2]));
+        let names = Vec::from_iter(names);
+        let mut total = 0;
+        for (at, name) in names.iter().enumerate() {
+            put(&cluster, name, 600 * KIB + at);
+            total += 600 * KIB + at;
+        }
+        dfs(&cluster, &format!("quota set /tree --bytes {total}")).ok();
+        let times = || {
+            let stat = |name| dfs(&cluster, &format!("--json stat /tree/{name}")).json();
+            Vec::from_iter(names.iter().map(|name| stat(name)["modified_ns"].clone()))
+        };
+        let modified = times();
+        dfs(&cluster, "config set conversion_rate 1MiB").ok();
+        dfs(&cluster, "policy set /tree --ec 2+1 --after 1s").ok();
+        let converted = |cluster: &Cluster| {
+            let is_coded = |name: &&String| redundancies(cluster, name) == "2+1";
+            names.iter().filter(is_coded).count()
+        };
+        until(HEALTHY_WITHIN, "the run has begun", || converted(&cluster) > 0);
+
+        for node in 0..3 {
+            dfs(&cluster, &format!("shard transfer 1 --to {}", node + 1)).ok();
+            cluster.kill(node);
+            cluster.run(node);
+            cluster.until_clean();
+        }
+        dfs(&cluster, "config set conversion_rate 100MiB").ok();
+        until(HEALTHY_WITHIN, "all files are converted", || {
+            converted(&cluster) == names.len()
+        });
+        until_run(&cluster, "a run is complete", |run| {
+            run["state"] == "complete" && run["failed"] == 0
+        });
+        for (name, before) in names.iter().zip(modified) {
+            let stat = dfs(&cluster, &format!("--json stat /tree/{name}")).json();
+            assert_eq!(stat["modified_ns"], before, "{name}");
+        }
+        cluster.assert_same_tree(0, "tree", "/tree");
+        dfs(&cluster, "fsck /").ok();
+    }
+
+    #[test]
     fn a_conversion_waits_for_a_node_that_is_down() {
         let mut cluster = Cluster::start_with(3, &[("DFS_OFFLINE_AFTER", "5s")]);
         dfs(&cluster, "mkdir /tree").ok();
