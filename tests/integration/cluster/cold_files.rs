@@ -120,7 +120,9 @@ mod slow {
             let is_coded = |name: &&String| redundancies(cluster, name) == "2+1";
             names.iter().filter(is_coded).count()
         };
-        until(HEALTHY_WITHIN, "the run has begun", || converted(&cluster) > 0);
+        until(HEALTHY_WITHIN, "the run has begun", || {
+            converted(&cluster) > 0
+        });
 
         for node in 0..3 {
             dfs(&cluster, &format!("shard transfer 1 --to {}", node + 1)).ok();

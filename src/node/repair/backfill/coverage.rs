@@ -4,8 +4,8 @@
 //! # Rules
 //! 1. A copy outside the acting set counts only on a handoff node of the newest epoch. Readers look
 //!    there also once the older epochs are closed, and a draining node is never one.
-//!    An erasure-coded fragment also counts on an owner that lacks its own, because readers ask all
-//!    owners. A ring change can swap the fragments of two full nodes, and neither can go first.
+//!    An erasure-coded fragment also counts on another owner, because readers ask all. A ring change
+//!    can swap the fragments of two nodes, and a full one has no space for the exchange.
 //! 2. A node counts once, whatever it stores of the chunk.
 //! 3. Replicas are interchangeable, so no owner's replica is covered until all are.
 //! 4. Nothing is covered unless the chunk is readable, and one owner has its part, as a commit requires.
@@ -15,6 +15,7 @@ use crate::chunk::survey::ChunkSurvey;
 use crate::cluster::view::ClusterState;
 use dfs_core::types::{ChunkId, FragmentId, NodeId};
 use dfs_ring::{Placement, nodes_of};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How the copies that a survey has found fill a chunk's acting set.
 pub(super) struct Coverage<'a> {
@@ -22,7 +23,7 @@ pub(super) struct Coverage<'a> {
     survey: &'a ChunkSurvey,
     acting_set: Placement,
     handoff_places: Placement,
-    /// The copies on handoff nodes that each make up for one owner.
+    /// The nodes that each make up for one owner, with the fragment that it lacks.
     pub handed_off: Placement,
     /// The places of the acting set that are empty, and for which no copy makes up.
     uncovered: Placement,
@@ -40,36 +41,43 @@ impl<'a> Coverage<'a> {
         ChunkSurvey::new(chunk, len, asked)
     }
 
-    /// Returns where owners that lack their fragments may have each other's. A survey asks these only
-    /// afterwards, because most chunks have none.
-    pub fn swapped_places(view: &ClusterState, survey: &ChunkSurvey) -> Placement {
-        let lacking = lacking_owners(&view.acting_set(survey.chunk), survey);
+    /// Returns the places that a survey must still ask, because owners may have each other's fragments.
+    /// Few chunks have any, so this starts at the owners that lack their own, and follows what is found.
+    pub fn unasked_places(view: &ClusterState, survey: &ChunkSurvey) -> Placement {
+        let acting_set = view.acting_set(survey.chunk);
         let mut places = Placement::new();
-        for (node, own) in &lacking {
-            let others = lacking.iter().filter(|(_, fragment)| fragment != own);
-            places.extend(others.map(|(_, fragment)| (*node, *fragment)));
+        for &(owner, own) in &acting_set {
+            let has_it = |node: NodeId| survey.holders.contains(&(node, own));
+            let is_on_other = (acting_set.iter()).any(|(node, _)| *node != owner && has_it(*node));
+            if (!has_it(owner) || is_on_other) && !survey.unresponsive.contains(&owner) {
+                places.extend(acting_set.iter().map(|(_, fragment)| (owner, *fragment)));
+            }
         }
+        places.retain(|place| !survey.asked.contains(place));
         places
     }
 
     /// Evaluates a survey that has asked at least the nodes of [`Coverage::survey`].
     pub fn of(view: &'a ClusterState, survey: &'a ChunkSurvey) -> Coverage<'a> {
         let acting_set = view.acting_set(survey.chunk);
-        let handoff_places = view.handoff_nodes(survey.chunk, &nodes_of(&acting_set));
-        let swapped_places = Coverage::swapped_places(view, survey);
-        let mut lacking = lacking_owners(&acting_set, survey);
+        let owners = nodes_of(&acting_set);
+        let handoff_places = view.handoff_nodes(survey.chunk, &owners);
+        let mut copies = survey.holders.clone();
+        copies.retain(|it| handoff_places.contains(it) || owners.contains(&it.0));
         // All owners must assign a node with two fragments alike.
+        copies.sort_unstable();
+        let is_filled =
+            |it: &(NodeId, FragmentId)| copies.contains(it) || survey.unresponsive.contains(&it.0);
+        let (filled, mut lacking): (Placement, Placement) =
+            acting_set.iter().copied().partition(is_filled);
         lacking.sort_by_key(|(node, fragment)| (fragment.index, *node));
+        let mut counted = BTreeMap::from_iter(filled);
         let mut handed_off = Placement::new();
         let mut uncovered = Placement::new();
         for (owner, fragment) in lacking {
-            let copy = handoff_places.iter().chain(&swapped_places).find(|place| {
-                place.1 == fragment
-                    && survey.holders.contains(place)
-                    && handed_off.iter().all(|(node, _)| *node != place.0)
-            });
-            match copy {
-                Some(copy) => handed_off.push(*copy),
+            let mut visited = survey.unresponsive.clone();
+            match assign(fragment, &copies, &mut counted, &mut visited) {
+                Some(node) => handed_off.push((node, fragment)),
                 None => uncovered.push((owner, fragment)),
             }
         }
@@ -126,11 +134,28 @@ impl<'a> Coverage<'a> {
     }
 }
 
-/// Returns the places of an acting set whose nodes have responded that they are empty.
-fn lacking_owners(acting_set: &Placement, survey: &ChunkSurvey) -> Placement {
-    let mut lacking = acting_set.clone();
-    lacking.retain(|it| !survey.holders.contains(it) && !survey.unresponsive.contains(&it.0));
-    lacking
+/// Makes one more node count, so that `fragment` is counted once more and all others as before. Returns
+/// that node. This is an augmenting path in a bipartite matching (Kuhn, 1955).
+fn assign(
+    fragment: FragmentId,
+    copies: &[(NodeId, FragmentId)],
+    counted: &mut BTreeMap<NodeId, FragmentId>,
+    visited: &mut BTreeSet<NodeId>,
+) -> Option<NodeId> {
+    for (node, _) in copies.iter().filter(|it| it.1 == fragment) {
+        if !visited.insert(*node) {
+            continue;
+        }
+        let added = match counted.get(node) {
+            Some(other) => assign(*other, copies, counted, visited),
+            None => Some(*node),
+        };
+        if added.is_some() {
+            counted.insert(*node, fragment);
+            return added;
+        }
+    }
+    None
 }
 
 #[cfg(test)]
@@ -220,18 +245,32 @@ mod tests {
 
     /// Rules 1 and 2.
     #[test]
-    fn owners_make_up_for_each_other_only_while_they_lack_their_own_fragments() {
-        let view = test_state(test_nodes("- - -"), &[]);
-        let (mut survey, owners) = without(&view, "2+1", 0, 2);
-        let first = owners[0];
-        let second = owners[1];
-        let swapped = [(first.0, second.1), (second.0, first.1)];
-        assert_eq!(Coverage::swapped_places(&view, &survey)[..], swapped);
-        survey.holders.extend(swapped);
-        let coverage = Coverage::of(&view, &survey);
-        assert!(coverage.covers(first.0, first.1) && coverage.covers(second.0, second.1));
-        survey.holders.push(first);
-        assert!(!Coverage::of(&view, &survey).covers(second.0, second.1));
+    fn swapped_fragments_are_found_and_count_while_each_has_a_node_of_its_own() {
+        let view = test_state(test_nodes("- - - -"), &[]);
+        // The fragments that each owner has, by the position of their owner. The first lacks its own.
+        for (layout, is_covered) in [
+            ("1 0 2 3", true),
+            ("1 01 2 3", true),
+            ("2 01 12 3", true),
+            ("- 01 2 3", false),
+            ("2 01 2 3", false),
+        ] {
+            let (mut survey, owners) = without(&view, "2+2", 0, 4);
+            let mut stored = Placement::new();
+            for (owner, digits) in owners.iter().zip(layout.split(' ')) {
+                let positions = digits.chars().filter_map(|it| it.to_digit(10));
+                stored.extend(positions.map(|at| (owner.0, owners[at as usize].1)));
+            }
+            let mut places = survey.asked.clone();
+            while !places.is_empty() {
+                (survey.holders).extend(places.iter().filter(|it| stored.contains(it)));
+                survey.asked.extend(places);
+                places = Coverage::unasked_places(&view, &survey);
+            }
+            let (owner, fragment) = owners[0];
+            let covers = Coverage::of(&view, &survey).covers(owner, fragment);
+            assert_eq!(covers, is_covered, "{layout}");
+        }
     }
 
     /// Rule 4.

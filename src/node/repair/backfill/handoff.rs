@@ -115,15 +115,21 @@ impl Repair {
     async fn survey_coverage(&self, view: &ClusterState, surveys: &mut [ChunkSurvey]) {
         let check = ChunkCheck::IndexOnly;
         self.chunks.survey(surveys, check).await;
-        let mut swaps = Vec::with_capacity(surveys.len());
-        for survey in surveys.iter() {
-            let mut places = Coverage::swapped_places(view, survey);
-            places.retain(|place| !survey.asked.contains(place));
-            swaps.push(ChunkSurvey::new(survey.chunk, survey.len, places));
-        }
-        self.chunks.survey(&mut swaps, check).await;
-        for (survey, swap) in surveys.iter_mut().zip(swaps) {
-            survey.holders.extend(swap.holders);
+        // Each round asks at least one more owner of a chunk for all fragments.
+        loop {
+            let mut further = Vec::with_capacity(surveys.len());
+            for survey in surveys.iter() {
+                let places = Coverage::unasked_places(view, survey);
+                further.push(ChunkSurvey::new(survey.chunk, survey.len, places));
+            }
+            if further.iter().all(|it| it.asked.is_empty()) {
+                return;
+            }
+            self.chunks.survey(&mut further, check).await;
+            for (survey, more) in surveys.iter_mut().zip(further) {
+                survey.asked.extend(more.asked);
+                survey.holders.extend(more.holders);
+            }
         }
     }
 
