@@ -11,8 +11,8 @@ import pytest
 from e2e.harness import MIB, Mount, until, why_no_fuse
 from e2e.ops.test_corruption import locate
 
-# Embedded in its request, in a pack, and in a file of its own.
-SIZES = {"small": 50_000, "packed": 600_000, "large": 2 * MIB}
+# Embedded in its request, in a pack, and as a replica in a file of its own.
+SIZES = {"small": 50_000, "packed": 600_000, "large": 5 * MIB}
 CODED = ["--ec", "2+1"]
 SCRATCH = ["--replicas", "1", "--allow-lower-tolerance"]
 # No command may need its timeout.
@@ -35,8 +35,9 @@ def lose(cluster, *contents):
     """Corrupts all replicas or data fragments of these chunks, and has the cluster notice it."""
     for data in contents:
         for node in cluster.running:
-            for sample in (data[1000:1064], data[-1064:-1000]):
-                if found := locate(node, sample):
+            # Damage in different stripes could be repaired, so each block gets some.
+            for offset in range(1000, len(data) - 64, 64 << 10):
+                if found := locate(node, data[offset : offset + 64]):
                     with found[0].open("r+b") as file:
                         file.seek(found[1])
                         file.write(bytes(64))
