@@ -186,7 +186,12 @@ impl ChunkDisk {
         // The reserved space must hold the live records of any pack.
         if let Ok(space) = locked.disk.space(dir).await {
             let fitting = PACK_BYTES_MIN.max(reserved_bytes(space.total) / 2);
-            options.pack_bytes_max = options.pack_bytes_max.min(fitting);
+            if fitting < options.pack_bytes_max {
+                // The slots would otherwise take a tenth of the smallest packs.
+                let slots = u64::from(options.pack_records_max) * fitting / options.pack_bytes_max;
+                options.pack_records_max = slots as u32;
+                options.pack_bytes_max = fitting;
+            }
         }
         let env = Env {
             disk: locked.disk,
