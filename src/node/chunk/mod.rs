@@ -27,7 +27,7 @@ mod forward;
 mod gather;
 mod handoff;
 pub(crate) mod pins;
-mod quorum;
+pub(crate) mod quorum;
 pub(crate) mod read;
 pub(crate) mod repair_queue;
 mod search;

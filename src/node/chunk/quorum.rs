@@ -134,13 +134,7 @@ impl<'v> Quorum<'v> {
 
     /// Returns whether these distinct holders satisfy rule 1.
     pub fn survives_node_losses(&self, holders: &[Holder]) -> bool {
-        let needed = self.chunk.redundancy.needed();
-        if needed == 1 {
-            return holders.len() > self.losses;
-        }
-        let on_node = |node| fragment_bits(holders.iter().filter(|holder| holder.0 == node));
-        let nodes: Vec<u32> = nodes_of(holders).into_iter().map(on_node).collect();
-        always_remain(needed, 0, &nodes, self.losses)
+        survives(self.chunk, holders, self.losses)
     }
 
     /// Returns the candidate that should be stored next, or `None` if none is needed or would help.
@@ -234,6 +228,17 @@ impl<'v> Quorum<'v> {
         }
         deficit
     }
+}
+
+/// Returns whether a chunk stays readable, whichever `losses` nodes of these distinct holders fail.
+pub(crate) fn survives(chunk: ChunkId, holders: &[Holder], losses: usize) -> bool {
+    let needed = chunk.redundancy.needed();
+    if needed == 1 {
+        return holders.len() > losses;
+    }
+    let on_node = |node| fragment_bits(holders.iter().filter(|holder| holder.0 == node));
+    let nodes: Vec<u32> = nodes_of(holders).into_iter().map(on_node).collect();
+    always_remain(needed, 0, &nodes, losses)
 }
 
 /// Returns whether `needed` fragments remain, whichever `losses` of these nodes fail. Each node is

@@ -8,7 +8,7 @@
 
 use crate::chunk::fetch::fragment_len;
 use crate::chunk::survey::ChunkSurvey;
-use dfs_core::types::FragmentId;
+use dfs_core::types::{FragmentId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,8 +21,9 @@ const POSTPONED_MIN: usize = 256;
 /// How soon a missing fragment is fetched. The lowest value comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Priority {
-    /// The chunk survives the loss of only this many further replicas or fragments.
-    Degraded(usize),
+    /// The chunk survives the loss of only this many further replicas or fragments. Last come the chunks
+    /// of which this node still has another fragment: a full node gets the space for those by deleting it.
+    Degraded(usize, bool),
     /// The chunk has its full redundancy, but not on the right nodes.
     Misplaced,
     /// A handoff node has the fragment in place of this node, so it does not count as missing.
@@ -32,11 +33,12 @@ pub(super) enum Priority {
 }
 
 impl Priority {
-    pub fn of(survey: &ChunkSurvey) -> Priority {
+    pub fn of(survey: &ChunkSurvey, local: NodeId) -> Priority {
         let redundancy = survey.chunk.redundancy;
+        let has_other = survey.holders.iter().any(|(node, _)| *node == local);
         match survey.found().checked_sub(redundancy.needed()) {
             None => Priority::Unreadable,
-            Some(spare) if spare < redundancy.tolerance() => Priority::Degraded(spare),
+            Some(spare) if spare < redundancy.tolerance() => Priority::Degraded(spare, has_other),
             Some(_) => Priority::Misplaced,
         }
     }
@@ -131,7 +133,7 @@ impl Backlog {
 mod tests {
     use super::Priority::{Degraded, Misplaced, Unreadable};
     use super::*;
-    use dfs_core::types::{ChunkHash, ChunkId, NodeId};
+    use dfs_core::types::{ChunkHash, ChunkId};
 
     #[test]
     fn priority_counts_replicas_or_distinct_fragments() {
@@ -144,12 +146,12 @@ mod tests {
             for (node, index) in (1..).zip(indexes) {
                 survey.holders.push((NodeId(node), chunk.fragment(*index)));
             }
-            Priority::of(&survey)
+            Priority::of(&survey, NodeId(99))
         };
-        assert_eq!(priority("3x", &[0]), Degraded(0));
-        assert_eq!(priority("5x", &[0, 0, 0]), Degraded(2));
+        assert_eq!(priority("3x", &[0]), Degraded(0, false));
+        assert_eq!(priority("5x", &[0, 0, 0]), Degraded(2, false));
         assert_eq!(priority("1x", &[0]), Misplaced);
-        assert_eq!(priority("2+2", &[0, 3, 3]), Degraded(0));
+        assert_eq!(priority("2+2", &[0, 3, 3]), Degraded(0, false));
         assert_eq!(priority("2+2", &[0, 1, 2, 3]), Misplaced);
         assert_eq!(priority("2+2", &[1, 1]), Unreadable);
     }
@@ -185,13 +187,13 @@ mod tests {
     fn the_most_endangered_chunks_come_first_across_batches() {
         for (each, scans) in [(1_000, 1), (12_000, 3)] {
             let mut backlog = Backlog::default();
-            let mut missing = [Misplaced, Degraded(1), Degraded(0)].repeat(each);
+            let mut missing = [Misplaced, Degraded(1, false), Degraded(0, false)].repeat(each);
             let mut order = Vec::new();
             for _ in 0..scans {
                 order.extend(scan(&mut backlog, &mut missing));
             }
             order.dedup();
-            assert_eq!(order, [Degraded(0), Degraded(1), Misplaced]);
+            assert_eq!(order, [Degraded(0, false), Degraded(1, false), Misplaced]);
             assert!(missing.is_empty());
         }
     }
@@ -201,8 +203,8 @@ mod tests {
         let mut backlog = Backlog::default();
         let mut missing = vec![Misplaced; BATCH_FRAGMENTS + 1];
         for is_done in [false, true] {
-            missing.splice(..0, [Degraded(0); 9]);
-            missing.extend([Degraded(0); 9]);
+            missing.splice(..0, [Degraded(0, false); 9]);
+            missing.extend([Degraded(0, false); 9]);
             scan(&mut backlog, &mut missing);
             assert_eq!(missing.is_empty(), is_done);
         }

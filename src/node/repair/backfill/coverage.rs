@@ -4,18 +4,18 @@
 //! # Rules
 //! 1. A copy outside the acting set counts only on a handoff node of the newest epoch. Readers look
 //!    there also once the older epochs are closed, and a draining node is never one.
-//!    An erasure-coded fragment also counts on another owner, because readers ask all. A ring change
-//!    can swap the fragments of two nodes, and a full one has no space for the exchange.
 //! 2. A node counts once, whatever it stores of the chunk.
 //! 3. Replicas are interchangeable, so no owner's replica is covered until all are.
 //! 4. Nothing is covered unless the chunk is readable, and one owner has its part, as a commit requires.
 //! 5. An owner that does not respond needs no cover. It reports what it lacks, or becomes offline.
+//! 6. Nor does any owner if the chunk survives m failures with the fragments that the owners have of each
+//!    other. A ring change leaves those, and a full node may have no space to exchange its own. Readers ask all.
 
+use crate::chunk::quorum::survives;
 use crate::chunk::survey::ChunkSurvey;
 use crate::cluster::view::ClusterState;
 use dfs_core::types::{ChunkId, FragmentId, NodeId};
 use dfs_ring::{Placement, nodes_of};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// How the copies that a survey has found fill a chunk's acting set.
 pub(super) struct Coverage<'a> {
@@ -23,7 +23,7 @@ pub(super) struct Coverage<'a> {
     survey: &'a ChunkSurvey,
     acting_set: Placement,
     handoff_places: Placement,
-    /// The nodes that each make up for one owner, with the fragment that it lacks.
+    /// For each covered owner, the copy that makes up for it; under rule 6, its own place.
     pub handed_off: Placement,
     /// The places of the acting set that are empty, and for which no copy makes up.
     uncovered: Placement,
@@ -62,24 +62,30 @@ impl<'a> Coverage<'a> {
         let acting_set = view.acting_set(survey.chunk);
         let owners = nodes_of(&acting_set);
         let handoff_places = view.handoff_nodes(survey.chunk, &owners);
-        let mut copies = survey.holders.clone();
-        copies.retain(|it| handoff_places.contains(it) || owners.contains(&it.0));
+        let mut lacking = acting_set.clone();
+        lacking.retain(|it| !survey.holders.contains(it) && !survey.unresponsive.contains(&it.0));
         // All owners must assign a node with two fragments alike.
-        copies.sort_unstable();
-        let is_filled =
-            |it: &(NodeId, FragmentId)| copies.contains(it) || survey.unresponsive.contains(&it.0);
-        let (filled, mut lacking): (Placement, Placement) =
-            acting_set.iter().copied().partition(is_filled);
         lacking.sort_by_key(|(node, fragment)| (fragment.index, *node));
-        let mut counted = BTreeMap::from_iter(filled);
         let mut handed_off = Placement::new();
         let mut uncovered = Placement::new();
         for (owner, fragment) in lacking {
-            let mut visited = survey.unresponsive.clone();
-            match assign(fragment, &copies, &mut counted, &mut visited) {
-                Some(node) => handed_off.push((node, fragment)),
+            let copy = handoff_places.iter().find(|place| {
+                place.1 == fragment
+                    && survey.holders.contains(place)
+                    && handed_off.iter().all(|(node, _)| *node != place.0)
+            });
+            match copy {
+                Some(copy) => handed_off.push(*copy),
                 None => uncovered.push((owner, fragment)),
             }
+        }
+        // Rule 6.
+        let mut copies = survey.holders.clone();
+        copies.retain(|it| handed_off.contains(it) || owners.contains(&it.0));
+        let redundancy = survey.chunk.redundancy;
+        if redundancy.is_erasure_coded() && survives(survey.chunk, &copies, redundancy.tolerance())
+        {
+            handed_off.append(&mut uncovered);
         }
         Coverage {
             view,
@@ -132,30 +138,6 @@ impl<'a> Coverage<'a> {
         });
         targets
     }
-}
-
-/// Makes one more node count, so that `fragment` is counted once more and all others as before. Returns
-/// that node. This is an augmenting path in a bipartite matching (Kuhn, 1955).
-fn assign(
-    fragment: FragmentId,
-    copies: &[(NodeId, FragmentId)],
-    counted: &mut BTreeMap<NodeId, FragmentId>,
-    visited: &mut BTreeSet<NodeId>,
-) -> Option<NodeId> {
-    for (node, _) in copies.iter().filter(|it| it.1 == fragment) {
-        if !visited.insert(*node) {
-            continue;
-        }
-        let added = match counted.get(node) {
-            Some(other) => assign(*other, copies, counted, visited),
-            None => Some(*node),
-        };
-        if added.is_some() {
-            counted.insert(*node, fragment);
-            return added;
-        }
-    }
-    None
 }
 
 #[cfg(test)]
@@ -243,9 +225,9 @@ mod tests {
         assert_eq!(coverage.targets(owner, fragment).len(), 1);
     }
 
-    /// Rules 1 and 2.
+    /// Rule 6.
     #[test]
-    fn swapped_fragments_are_found_and_count_while_each_has_a_node_of_its_own() {
+    fn swapped_fragments_are_found_and_count_if_they_give_the_full_tolerance() {
         let view = test_state(test_nodes("- - - -"), &[]);
         // The fragments that each owner has, by the position of their owner. The first lacks its own.
         for (layout, is_covered) in [
@@ -253,7 +235,7 @@ mod tests {
             ("1 01 2 3", true),
             ("2 01 12 3", true),
             ("- 01 2 3", false),
-            ("2 01 2 3", false),
+            ("2 01 2 2", false),
         ] {
             let (mut survey, owners) = without(&view, "2+2", 0, 4);
             let mut stored = Placement::new();

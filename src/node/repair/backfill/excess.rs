@@ -10,13 +10,14 @@
 //! There is one exception. A ring change can give a full node another fragment of the same chunk,
 //! for which it has no space while it keeps the old one. See [`is_expendable`].
 
+use crate::chunk::quorum::survives;
 use crate::chunk::survey::ChunkSurvey;
 use crate::cluster::view::ClusterState;
 use crate::repair::backfill::scan::BackfillScan;
 use crate::repair::component::Repair;
 use crate::repair::topology::ScanTopology;
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, FragmentId, Redundancy};
+use dfs_core::types::{ChunkHash, FragmentId, NodeId, Redundancy};
 use dfs_proto::ChunkCheck;
 use dfs_ring::nodes_of;
 use dfs_store::chunks;
@@ -126,7 +127,7 @@ impl Repair {
         for ((fragment, survey), search) in fragments.iter().zip(surveys).zip(&searches) {
             let owner = survey.asked.iter().copied().find(|it| it.1 == *fragment);
             if let Some(owner) = owner
-                && is_expendable(search)
+                && is_expendable(search, (self.local.id, *fragment))
             {
                 survey.asked = vec![owner];
             }
@@ -135,14 +136,16 @@ impl Repair {
 }
 
 /// Returns whether a duplicated fragment can be deleted without lowering the number of failures that
-/// its chunk survives, given all that the acting set stores. That is so if no node has two fragments
-/// and fewer than k are duplicates: the worst failures then hit only fragments that exist once.
-fn is_expendable(search: &ChunkSurvey) -> bool {
-    let stored = search.holders.len();
+/// its chunk survives, given all that the acting set stores.
+fn is_expendable(search: &ChunkSurvey, copy: (NodeId, FragmentId)) -> bool {
+    let chunk = search.chunk;
+    let mut others = search.holders.clone();
+    others.retain(|holder| *holder != copy);
+    let is_unchanged =
+        |losses| survives(chunk, &others, losses) == survives(chunk, &search.holders, losses);
     search.unresponsive.is_empty()
         && search.is_readable()
-        && nodes_of(&search.holders).len() == stored
-        && stored - search.found() < search.chunk.redundancy.needed()
+        && (0..=chunk.redundancy.tolerance()).all(is_unchanged)
 }
 
 /// Returns the size of a complete acting set in a ring of this many nodes, up or down. A small ring
@@ -158,7 +161,7 @@ fn required_holders(redundancy: Redundancy, ring_nodes: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::types::{ChunkId, NodeId};
+    use dfs_core::types::ChunkId;
 
     #[test]
     fn a_full_node_gives_up_only_a_duplicate_that_adds_no_tolerance() {
@@ -172,9 +175,13 @@ mod tests {
                 let held = indexes.iter().map(|it| (NodeId(node), chunk.fragment(*it)));
                 search.holders.extend(held);
             }
-            is_expendable(&search)
+            is_expendable(&search, search.holders[0])
         };
         assert!(can(&[&[0], &[0], &[1]]));
+        assert!(
+            can(&[&[0], &[0, 1], &[1], &[2], &[3]]),
+            "another owner has had space for two"
+        );
         assert!(!can(&[&[0], &[0]]), "the chunk is lost");
         assert!(!can(&[&[0], &[0, 1], &[2]]));
         assert!(!can(&[&[0], &[0], &[1], &[1]]));

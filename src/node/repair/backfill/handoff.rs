@@ -42,7 +42,8 @@ impl Repair {
         let now = self.env.clock.now();
         for (&(fragment, len), survey) in missing.iter().zip(&surveys) {
             if !Coverage::of(&view, survey).covers(self.local.id, fragment) {
-                scan.backlog.add(fragment, len, Priority::of(survey), now);
+                scan.backlog
+                    .add(fragment, len, Priority::of(survey, self.local.id), now);
             } else if has_space {
                 scan.backlog.add(fragment, len, Priority::HandedOff, now);
             } else {

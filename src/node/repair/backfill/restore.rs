@@ -103,7 +103,8 @@ impl Repair {
             .await;
         let now = self.env.clock.now();
         for ((fragment, len), survey) in missing.iter().zip(&surveys) {
-            scan.backlog.add(*fragment, *len, Priority::of(survey), now);
+            let priority = Priority::of(survey, self.local.id);
+            scan.backlog.add(*fragment, *len, priority, now);
         }
     }
 
