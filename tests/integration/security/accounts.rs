@@ -190,12 +190,14 @@ fn every_node_knows_of_keys_and_groups_once_the_command_has_returned() {
     }
     check(3, &own, text(&own, "secret_key")).ok();
 
-    // The fourth node would otherwise learn of a change only with its next heartbeat.
+    // A node outside the root group would otherwise learn of a change only with its next heartbeat.
     log_in(&cluster, "bob");
     for count in 1..=4 {
         dfs(&format!("group create g{count}")).ok();
         dfs(&format!("user set bob --add-group g{count}")).ok();
-        let me = cluster.dfs_at(3, &["--identity", "bob", "--json", "whoami"]);
-        assert_eq!(me.json()["groups"].as_array().unwrap().len(), count);
+        for node in 0..4 {
+            let me = cluster.dfs_at(node, &["--identity", "bob", "--json", "whoami"]);
+            assert_eq!(me.json()["groups"].as_array().unwrap().len(), count);
+        }
     }
 }
