@@ -503,16 +503,29 @@ def test_a_mirror_goes_on_after_it_has_left_markers_in_a_child_shard(sites, top)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("obstacle", ["locked versions", "long path"])
-def test_an_entry_that_the_target_can_never_take_fails_alone(obstacle, sites, top):
+def test_a_file_replaces_a_directory_whose_locked_versions_stay(sites, top):
+    here, there = sites
+    command = ["mirror", "--to", there.nodes[0].data / "admin.dfs", top, f"{top}/t"]
+    run(there, top, "mkdir @; policy set -y @ --object-lock --retain-for 1d")
+    here.dfs("put", "-p", "-", f"{top}/d/f", input=b"old")
+    here.dfs(*command)
+    run(here, top, "rm -r @/d")
+    here.dfs("put", "-", f"{top}/d", input=b"new")
+    here.dfs(*command)
+    assert there.dfs("cat", f"{top}/t/d").stdout == b"new"
+    assert there.dfs("cat", "--version", "1", f"{top}/t/d/f").stdout == b"old"
+
+
+@pytest.mark.slow
+def test_an_entry_that_the_target_can_never_take_fails_alone(sites, top):
     here, there = sites
     target = f"{top}/{'t' * 255}"
     command = ["mirror", "--to", there.nodes[0].data / "admin.dfs", top, target]
-    run(there, top, "mkdir @; policy set -y @ --object-lock --retain-for 1d")
+    run(there, top, "mkdir @")
     run(here, top, "put -p - @/d/f")
     here.dfs(*command)
     deep = "/".join(["n" * 255] * 15)
-    run(here, top, f"put -p - @/{deep}" if obstacle == "long path" else "rm -r @/d; put - @/d")
+    run(here, top, f"put -p - @/{deep}")
     for name in ["one", "two"]:
         run(here, top, f"put - @/{name}")
         here.dfs(*command, status=10)
