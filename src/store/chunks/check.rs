@@ -47,8 +47,8 @@ pub(super) async fn confirm(
     let is_short = u64::from(fragment_len(id, encoding.chunk_len)) <= SMALL_CHUNK_BYTES_MAX;
     let header = RecordHeader::at(address, id, encoding);
     let suffices = match read {
-        // Assume that a pack that can be opened still has its records.
-        ReadRecords::None if is_short => core.packs.file(address.pack).await.is_ok(),
+        // A start does not read old packs, so it has not noticed one that fsck has truncated.
+        ReadRecords::None if is_short => core.packs.is_long_enough(&header).await,
         ReadRecords::None | ReadRecords::Short if !is_short => core.packs.has_record(&header).await,
         _ => false,
     };

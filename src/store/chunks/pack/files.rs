@@ -228,13 +228,18 @@ impl Packs {
         (read.await).map_err(|e| self.corruption(header, format!("read error: {e}")))
     }
 
-    /// Returns whether a record has its header, and the pack is long enough for its data.
-    pub async fn has_record(&self, header: &RecordHeader) -> bool {
+    /// Returns whether a record's pack can be opened, and is long enough for its data.
+    pub async fn is_long_enough(&self, header: &RecordHeader) -> bool {
         let Ok(file) = self.file(header.pack).await else {
             return false;
         };
         let is_complete = |len| header.data_range().end <= len;
         file.len().await.is_ok_and(is_complete)
+    }
+
+    /// Returns whether a record has its header, and the pack is long enough for its data.
+    pub async fn has_record(&self, header: &RecordHeader) -> bool {
+        self.is_long_enough(header).await
             && self.header(header.address()).await == Ok(Some(*header))
     }
 

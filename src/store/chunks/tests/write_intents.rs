@@ -53,3 +53,17 @@ async fn a_removal_lasts_if_the_list_cannot_be_written() {
     let fixture = fixture.restart(INDEX).await;
     assert_eq!(fixture.store.have(ids[0]).await.unwrap(), None);
 }
+
+/// Another node deletes its own copy once this one is confirmed.
+#[tokio::test(start_paused = true)]
+async fn a_truncated_pack_that_a_start_has_skipped_confirms_nothing() {
+    let (fixture, ids) = four_packs().await;
+    // Creates the list.
+    fixture.store.remove(ids[1]).await.unwrap();
+    let path = fixture.store.core.packs.path(1);
+    let len = fixture.handles.disk.contents(&path).unwrap().len() as u64;
+    assert!(fixture.handles.disk.truncate(&path, len - 90));
+    let fixture = fixture.restart(INDEX).await;
+    assert!(fixture.store.corruption_at_open().is_empty());
+    assert_eq!(fixture.store.confirm_present(ids[0]).await.unwrap(), None);
+}
