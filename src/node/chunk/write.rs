@@ -392,7 +392,8 @@ impl Chunks {
         }
         let ReplicaSource::Memory(bytes) = content.source.clone() else {
             let store = self.storage.chunk_store();
-            let mut reader = store.open_for(replica, ReadPlan::BACKGROUND).await?;
+            let plan = ReadPlan::for_client(0..content.len.into());
+            let mut reader = store.open_for(replica, plan).await?;
             let mut forward = self.start_forward(holder, content);
             while let Some(bytes) = reader.next(PIECE_BYTES).await? {
                 forward.send(bytes).await;

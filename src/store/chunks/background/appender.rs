@@ -9,7 +9,8 @@
 //! waits for as many operations as recent commits have seen, but for no longer than the last commit
 //! took. ext4's journal batches its syncs in a similar way. A lone writer does not wait.
 //!
-//! The records of repair have a queue and commits of their own, which take turns of the disk.
+//! The records of repair have a queue and commits of their own, which take turns of the disk. No two of
+//! them follow each other while other operations wait.
 
 use crate::chunks::core::Core;
 use crate::chunks::index::batch::IndexBatch;
@@ -102,7 +103,11 @@ impl Appender {
                 _ = stop.changed() => return,
                 Some((batch, _turn)) = background.next() => {
                     self.process_all(batch).await;
-                    continue;
+                    // The next turn may be due already, so the waiting operations go first.
+                    queued.extend(std::iter::from_fn(|| ops.try_recv().ok()).take(free));
+                    if queued.is_empty() {
+                        continue;
+                    }
                 }
                 _ = ops.recv_many(&mut queued, free) => {}
                 () = std::future::ready(()), if has_work => {}

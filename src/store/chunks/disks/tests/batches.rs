@@ -130,3 +130,29 @@ async fn writes_in_flight_do_not_use_up_the_reserve() {
     set.check().await;
     assert!(set.begin(id(9), 20 * MIB, Compression::Off).await.is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_does_not_wait_for_a_whole_repair_on_a_slow_disk() {
+    const SYNC_TIME: Duration = Duration::from_secs(1);
+    let mut host = Host::new();
+    let set = &host.start(&["/a"]).await;
+    put(set, 100).await.unwrap();
+    host.disks["/a"].set_sync_latency(SYNC_TIME);
+    let reservation = &set.reserve(MIB);
+    // One record arrives during each commit.
+    let writes = numbers().map(|number| async move {
+        tokio::time::sleep(SYNC_TIME * number as u32 * 2 / 5).await;
+        let bytes = content(number);
+        let len = bytes.len() as u64;
+        let opening = set.begin_repair(reservation, id(number), len, Compression::Off);
+        let mut writer = opening.await.unwrap();
+        writer.write(bytes).await.unwrap();
+        writer.finish().await.unwrap();
+    });
+    let client = async {
+        tokio::time::sleep(SYNC_TIME / 2).await;
+        tokio::time::timeout(3 * SYNC_TIME, put(set, 102)).await
+    };
+    let (_, stored) = tokio::join!(join_all(writes), client);
+    assert_eq!(stored, Ok(Ok(())));
+}
