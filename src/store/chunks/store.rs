@@ -271,6 +271,12 @@ impl ChunkStore {
         self.core.index.unreadable()
     }
 
+    /// Returns whether the disk may have chunks that [`ChunkStore::list`] omits, and that a later start
+    /// can find.
+    pub(crate) fn may_have_unlisted_chunks(&self) -> bool {
+        self.recovered.has_unread_pack || self.unreadable_rows() > 0
+    }
+
     /// Returns the corruption found at open, each with file and offset.
     pub fn corruption_at_open(&self) -> &[String] {
         &self.recovered.corruption

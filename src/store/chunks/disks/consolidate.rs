@@ -8,11 +8,12 @@ use crate::chunks::disks::set::{ChunkDisks, Working};
 use crate::chunks::hash::{FIRST_HASH, next_page};
 use crate::chunks::io::ReadPlan;
 use crate::chunks::store::ChunkStore;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, FragmentId};
 use dfs_env::ScanThrottle;
 use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -169,11 +170,17 @@ impl ChunkDisks {
     }
 
     async fn detach_drained(&self, setup: &Setup) -> Result<()> {
+        let mut result = Ok(());
         for working in self.working() {
             if !self.is_drained(&working).await? {
                 continue;
             }
             let (disk, store) = &working;
+            // The operator would erase what may be their last copies.
+            if store.may_have_unlisted_chunks() {
+                result = Err(unlisted_chunks_error(&disk.dir));
+                continue;
+            }
             // The active pack is not compacted, and would keep its space.
             store.roll().await?;
             store.compact().await?;
@@ -185,7 +192,7 @@ impl ChunkDisks {
                 tracing::info!(disk = %disk.dir.display(), "a drained directory has no chunks left");
             }
         }
-        Ok(())
+        result
     }
 
     /// Invariant 6. A write that began before the drain may still add a chunk, and no other can.
@@ -199,6 +206,14 @@ impl ChunkDisks {
         }
         Ok(store.list(FIRST_HASH, None, 1).await?.is_empty())
     }
+}
+
+fn unlisted_chunks_error(dir: &Path) -> Error {
+    Error::failed(format!(
+        "{} may have more chunks, in a pack or an index that cannot be read; stop the node, run fsck \
+         and start it, or start it without that disk to give them up",
+        dir.display()
+    ))
 }
 
 /// Returns the first of these disks that is not draining and whose copy passes a full verification.

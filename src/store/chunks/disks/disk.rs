@@ -207,8 +207,10 @@ impl ChunkDisk {
             setup.env.run_blocking(removal).await?;
             return Err(Error::failed(why));
         }
-        let store = opened?;
-        restore_unverified(&store.core, dir).await?;
+        // The disk is not at fault, so it may be opened again.
+        let release = |_: &Error| _ = setup.opened.lock().remove(&marker.id);
+        let store = opened.inspect_err(release)?;
+        (restore_unverified(&store.core, dir).await).inspect_err(release)?;
         let open = OpenDisk {
             store,
             _lock: Some(locked.lock),

@@ -11,6 +11,8 @@ pub(crate) struct Recovered {
     pub next_pack: u64,
     /// The corruption found, each with file and offset.
     pub corruption: Vec<String>,
+    /// A pack could not be opened, so the index lacks its chunks.
+    pub has_unread_pack: bool,
     /// The crash leftovers found.
     #[cfg(test)]
     pub leftovers: Vec<String>,

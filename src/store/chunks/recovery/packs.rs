@@ -35,6 +35,9 @@ struct PackRecovery {
     header_intact: bool,
     /// The index has a row for this pack, so only the part after its indexed end is scanned.
     indexed: bool,
+    /// The index has a row for this pack or a later one. So it may have been written after the last
+    /// flush, or an earlier start could not open it.
+    is_before_index_end: bool,
     row: PackRow,
     /// Offsets of the records whose tombstones are not yet in the index.
     tombstoned: BTreeSet<u64>,
@@ -64,6 +67,7 @@ pub(super) async fn recover_packs(core: &Core, out: &mut Recovered) -> Result<()
             // Its chunks count as missing. Keep the file: a later startup rescans it if it can be
             // opened.
             out.report_corruption(open_error("open pack", &core.packs.path(pack), &e).to_string());
+            out.has_unread_pack = true;
             continue;
         }
         opened.insert(pack);
@@ -157,6 +161,7 @@ async fn open_pack(
     let head = head.unwrap_or_default();
     let header = PackHeader::decode(&head).filter(|header| header.number == pack);
     let known = core.index.row(pack);
+    let is_before_index_end = pack < core.index.packs_end();
     if header.is_none() {
         let problem = corrupt_header_message(core, pack);
         if newest && known.is_none() {
@@ -184,6 +189,7 @@ async fn open_pack(
         // A pack that is shorter than its header and slots was never fully created.
         header_intact: header.is_some() && file_len >= start,
         indexed: known.is_some(),
+        is_before_index_end,
         row,
         tombstoned: BTreeSet::new(),
         retired: false,
@@ -279,8 +285,8 @@ async fn scan_records(
 ) -> Result<(u64, bool)> {
     let pack = recovery.pack;
     let from = recovery.row.end;
-    // Hash the data only if the scan may reach a torn write; a cleanly closed pack is complete.
-    let verify = recovery.newest || recovery.indexed || !recovery.header_intact;
+    // Hash the data only if the scan may reach a torn write or damage; a cleanly closed pack is complete.
+    let verify = recovery.newest || recovery.is_before_index_end || !recovery.header_intact;
     let range = from..recovery.file_len;
     let len_max = core.options.chunk_bytes_max;
     let env = core.env.clone();

@@ -126,6 +126,29 @@ async fn a_corrupt_adopted_chunk_never_counts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pack_that_could_not_be_opened_during_the_adoption_is_verified_when_it_returns() {
+    let mut host = without_system_disk().await;
+    let pack = PathBuf::from("/a/packs/0000000001.pack");
+    let bytes = host.disks["/a"].contents(&pack).unwrap();
+    let record = content(2);
+    let at = bytes.windows(record.len()).position(|it| it == record);
+    assert!(host.disks["/a"].flip_bit(&pack, at.unwrap() as u64 + 100, 1));
+    host.disks["/a"].add_fault(Fault {
+        times: u64::MAX,
+        ..Fault::once(OpKind::Open, "0000000001.pack")
+    });
+    let set = start_successor(&mut host).await;
+    verify(&set).await;
+    // The first pack is no longer the newest, which every start verifies.
+    put(&set, CHUNKS).await.unwrap();
+    store_of(&set, "/a").flush_index().await.unwrap();
+    sleep(SAVED_WITHIN).await;
+
+    let counted = counted(&*start_successor(&mut host).await).await;
+    assert!(counted.contains(&4) && !counted.contains(&2), "{counted:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_power_cut_at_any_write_of_the_adoption_leaves_the_chunks_unverified() {
     for writes in 0..16 {
         let mut host = without_system_disk().await;

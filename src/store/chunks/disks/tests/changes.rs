@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{ClusterId, Compression, DiskState, NodeId};
-use dfs_env::sim::{OpKind, SimDisk};
+use dfs_env::sim::{Fault, FaultError, OpKind, SimDisk};
 use dfs_env::{Disk, OpenMode};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -209,6 +209,38 @@ async fn a_disk_that_vanishes_during_its_drain_is_missing_and_not_drained() {
     host.swap("/a", SimDisk::new(9));
     let set = host.start(&["/a", "/b"]).await;
     assert_eq!(report(&set, "/a").await.state, DiskState::Missing);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_is_not_drained_while_a_pack_cannot_be_opened() {
+    let mut host = Host::new();
+    put_all(&*host.start(&["/a"]).await, 10).await;
+    host.power_off();
+    host.disks["/a"].add_fault(Fault {
+        times: u64::MAX,
+        ..Fault::once(OpKind::Open, "0000000001.pack")
+    });
+    let set = host.start(&["/b"]).await;
+    consolidate(&set).await.unwrap_err();
+    assert_warns(&set, "fsck");
+    assert_eq!(report(&set, "/a").await.state, DiskState::Draining);
+
+    let set = host.start(&["/b"]).await;
+    consolidate(&set).await.unwrap();
+    assert_eq!(report(&set, "/a").await.state, DiskState::Drained);
+    assert_eq!(stored(&set, 10).await, 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_had_no_space_to_be_opened_can_be_added_again() {
+    let mut host = Host::new();
+    let set = host.start(&["/a"]).await;
+    host.disks["/b"].add_fault(Fault {
+        error: FaultError::NoSpace,
+        ..Fault::once(OpKind::CreateDir, "packs")
+    });
+    add(&host, &set, "/b").await.unwrap_err();
+    assert_eq!(add(&host, &set, "/b").await, ADDED);
 }
 
 /// Invariant 1: operations of the old store may still be blocked on the disk.
