@@ -11,6 +11,7 @@ use dfs_client::admin;
 use dfs_core::error::Reason;
 use dfs_core::limits::{GROUP_BYTES, MIB};
 use dfs_core::types::{ChunkHash, DfsPath};
+use dfs_store::reserve::{LOW_SPACE_BYTES, SCARCE_SPACE_BYTES};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -132,6 +133,29 @@ fn fsck_and_scrub_lead_to_the_repair_of_copies_that_are_corrupt_in_different_pla
         let scrub = admin::Scrub { now: true };
         client.admin().call(scrub).await.unwrap();
     });
+    scene.assert_repaired();
+}
+
+#[test]
+fn full_nodes_do_not_call_a_chunk_lost_that_they_have_no_space_to_repair() {
+    let (redundancy, len, offsets) = REPAIRABLE[0];
+    let mut scene = Scene::new(redundancy, len);
+    for node in 0..NODES {
+        let left = (LOW_SPACE_BYTES + SCARCE_SPACE_BYTES) / 2;
+        scene.cluster.node(node).fill_up(left);
+    }
+    pass(&mut scene.cluster, SETTLE_TIME);
+    scene.corrupt(offsets);
+    assert!(!scene.fsck().is_empty());
+    pass(&mut scene.cluster, PAST_GRACE);
+    run_client(&mut scene.cluster, |connector| async move {
+        let status = connector.connect().await.admin().status().await.unwrap();
+        assert_eq!((status.ring.under_replicated, status.ring.lost), (3, 0));
+    });
+    for node in 0..NODES {
+        scene.cluster.node(node).restore_disk();
+    }
+    pass(&mut scene.cluster, PAST_GRACE);
     scene.assert_repaired();
 }
 

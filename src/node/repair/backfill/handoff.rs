@@ -85,7 +85,12 @@ impl Repair {
             } else if survey.is_readable() || changed.contains(&(fragment, len)) {
                 scan.record_missing(fragment, len, Absence::Temporary);
             } else if survey.unresponsive.is_empty() {
-                lost.push((fragment, len));
+                // The survey has counted neither corrupt copies nor those on adopted disks.
+                if self.chunks.can_assemble(fragment.chunk).await {
+                    scan.record_missing(fragment, len, Absence::Temporary);
+                } else {
+                    lost.push((fragment, len));
+                }
             } else if survey.unresponsive.iter().all(|node| view.is_down(*node)) {
                 scan.record_missing(fragment, len, Absence::Unavailable);
             } else {
