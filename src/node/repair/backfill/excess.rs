@@ -8,7 +8,7 @@
 //! full disk regain space.
 //!
 //! There is one exception. A ring change can give a full node another fragment of the same chunk,
-//! for which it has no space while it keeps the old one. See [`is_expendable`].
+//! for which it has no space while it keeps the old one. See [`substitutes`].
 
 use crate::chunk::quorum::survives;
 use crate::chunk::survey::ChunkSurvey;
@@ -19,8 +19,9 @@ use crate::repair::topology::ScanTopology;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, FragmentId, NodeId, Redundancy};
 use dfs_proto::ChunkCheck;
-use dfs_ring::nodes_of;
+use dfs_ring::{Placement, nodes_of};
 use dfs_store::chunks;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Stored chunks listed per page.
@@ -87,7 +88,7 @@ impl Repair {
             }
         }
         if self.storage.ensure_chunk_space().is_err() {
-            self.narrow_to_new_owners(&fragments, &mut surveys).await;
+            self.ask_substitutes_instead(&fragments, &mut surveys).await;
         }
         self.chunks.survey(&mut surveys, ChunkCheck::Present).await;
         for (fragment, survey) in fragments.into_iter().zip(surveys) {
@@ -108,8 +109,9 @@ impl Repair {
         Ok(())
     }
 
-    /// Reduces the survey of each fragment that [`is_expendable`] to that fragment's new owner.
-    async fn narrow_to_new_owners(&self, fragments: &[FragmentId], surveys: &mut [ChunkSurvey]) {
+    /// Changes the survey of each fragment that has [`substitutes`] to ask those. That pins them, so two
+    /// full nodes cannot each delete a copy on which the other relies.
+    async fn ask_substitutes_instead(&self, fragments: &[FragmentId], surveys: &mut [ChunkSurvey]) {
         let mut searches = Vec::with_capacity(surveys.len());
         for survey in surveys.iter() {
             let nodes = nodes_of(&survey.asked);
@@ -124,28 +126,32 @@ impl Repair {
         self.chunks
             .survey(&mut searches, ChunkCheck::CountOnly)
             .await;
+        // Two fragments of a chunk on this node would pin each other in every scan.
+        let mut decided = BTreeSet::new();
         for ((fragment, survey), search) in fragments.iter().zip(surveys).zip(&searches) {
-            let owner = survey.asked.iter().copied().find(|it| it.1 == *fragment);
-            if let Some(owner) = owner
-                && is_expendable(search, (self.local.id, *fragment))
+            let owner = survey.asked.iter().find(|it| it.1 == *fragment);
+            if owner.is_some_and(|it| search.holders.contains(it))
+                && let Some(others) = substitutes(search, (self.local.id, *fragment))
+                && decided.insert(fragment.chunk)
             {
-                survey.asked = vec![owner];
+                survey.asked = others;
             }
         }
     }
 }
 
-/// Returns whether a duplicated fragment can be deleted without lowering the number of failures that
-/// its chunk survives, given all that the acting set stores.
-fn is_expendable(search: &ChunkSurvey, copy: (NodeId, FragmentId)) -> bool {
+/// Returns all other copies in the acting set, if a chunk survives as many failures with only those as
+/// it does with this copy too.
+fn substitutes(search: &ChunkSurvey, copy: (NodeId, FragmentId)) -> Option<Placement> {
     let chunk = search.chunk;
     let mut others = search.holders.clone();
     others.retain(|holder| *holder != copy);
     let is_unchanged =
         |losses| survives(chunk, &others, losses) == survives(chunk, &search.holders, losses);
-    search.unresponsive.is_empty()
+    let suffice = search.unresponsive.is_empty()
         && search.is_readable()
-        && (0..=chunk.redundancy.tolerance()).all(is_unchanged)
+        && (0..=chunk.redundancy.tolerance()).all(is_unchanged);
+    suffice.then_some(others)
 }
 
 /// Returns the size of a complete acting set in a ring of this many nodes, up or down. A small ring
@@ -163,19 +169,35 @@ mod tests {
     use super::*;
     use dfs_core::types::ChunkId;
 
+    /// Returns a survey that has found these fragments of a 2+2 chunk on each node.
+    fn found(nodes: &[&[u8]]) -> ChunkSurvey {
+        let chunk = ChunkId {
+            hash: ChunkHash([1; 32]),
+            redundancy: Redundancy { data: 2, parity: 2 },
+        };
+        let mut search = ChunkSurvey::new(chunk, 9, Vec::new());
+        for (node, indexes) in (1..).zip(nodes) {
+            let held = indexes.iter().map(|it| (NodeId(node), chunk.fragment(*it)));
+            search.holders.extend(held);
+        }
+        search
+    }
+
+    /// Either may go, but without both the chunk would survive only one failure.
+    #[test]
+    fn two_duplicates_that_make_up_for_each_other_pin_each_other() {
+        let search = found(&[&[1], &[0, 1], &[2, 3], &[2, 3]]);
+        let first = search.holders[0];
+        let second = search.holders[4];
+        assert!(substitutes(&search, first).unwrap().contains(&second));
+        assert!(substitutes(&search, second).unwrap().contains(&first));
+    }
+
     #[test]
     fn a_full_node_gives_up_only_a_duplicate_that_adds_no_tolerance() {
         let can = |nodes: &[&[u8]]| {
-            let chunk = ChunkId {
-                hash: ChunkHash([1; 32]),
-                redundancy: Redundancy { data: 2, parity: 2 },
-            };
-            let mut search = ChunkSurvey::new(chunk, 9, Vec::new());
-            for (node, indexes) in (1..).zip(nodes) {
-                let held = indexes.iter().map(|it| (NodeId(node), chunk.fragment(*it)));
-                search.holders.extend(held);
-            }
-            is_expendable(&search, search.holders[0])
+            let search = found(nodes);
+            substitutes(&search, search.holders[0]).is_some()
         };
         assert!(can(&[&[0], &[0], &[1]]));
         assert!(
