@@ -2,12 +2,13 @@
 //! zero. Each command first checks that the remaining nodes suffice.
 
 use crate::cluster::liveness::group_name;
+use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::view::ClusterState;
 use crate::cluster::view::locations::all_locations_known;
 use crate::placement::component::Placement;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::COPIES;
-use dfs_core::types::{GroupId, NodeId, Redundancy, ReplicaId};
+use dfs_core::types::{Epoch, GroupId, NodeId, Redundancy, ReplicaId};
 use dfs_proto::{AdminResponse, GroupLocation, NodeInfo, NodeState, call};
 use dfs_root::RootCommand;
 use futures::future::join_all;
@@ -132,8 +133,7 @@ impl Placement {
         let members = self.status.member_infos().await?;
         let found = members.into_iter().find(|member| member.node == node);
         let state = found.ok_or_else(|| no_node(node))?.state;
-        let mut unavailable = 0;
-        let mut at_risk = self.cluster.view().redundancies();
+        let mut risk = ChunkRisk::of(&self.cluster.view(), &[]);
         match state.as_str() {
             // This may be a retry after a lost response.
             "removed" => return Ok(Attempt::Done(format!("node {node} is already removed"))),
@@ -154,10 +154,7 @@ impl Placement {
                     groups.map(move |group| (*group, *voter))
                 });
                 ensure_quorum_kept(locations.iter(), node, &alive, &waiting.collect())?;
-                let view = self.cluster.view();
-                let running = heartbeats.iter().filter(|(id, ..)| !view.is_silent(*id));
-                unavailable = running.map(|(.., it)| it.unavailable_chunks).sum();
-                at_risk = view.redundancies_at_risk(heartbeats.iter().map(|(.., it)| it));
+                risk = ChunkRisk::of(&self.cluster.view(), &heartbeats);
             }
             state => {
                 let why = format!("node {node} is {state}: it still has replicas or chunks");
@@ -173,7 +170,7 @@ impl Placement {
             }
         }
         let warning = tolerance_warning(&self.cluster.view(), node);
-        let loss = describe_loss(&self.cluster.view(), node, unavailable, &at_risk);
+        let loss = describe_loss(&self.cluster.view(), node, &risk);
         if dry_run {
             let loss = loss.map(|text| format!("; {text}")).unwrap_or_default();
             let plan = format!("every group keeps its quorum{loss}{warning}");
@@ -253,14 +250,46 @@ pub(crate) fn weight_changed_message(node: NodeId, weight: u32) -> String {
     format!("node {node} now has weight {weight}; chunks are rebalanced automatically")
 }
 
-/// Describes what repair cannot restore after a node is removed, if anything. `unavailable` counts the
-/// copies of chunks that, by the scans of the running nodes, only offline nodes may have.
-fn describe_loss(
-    view: &ClusterState,
-    node: NodeId,
-    unavailable: u64,
-    at_risk: &[Redundancy],
-) -> Option<String> {
+/// What the heartbeats say about the chunks that a removal could cost.
+pub(super) struct ChunkRisk {
+    /// Copies of chunks that, by the scans of the running nodes, only offline nodes may have.
+    pub unavailable: u64,
+    /// The redundancies of the stored chunks.
+    redundancies: Vec<Redundancy>,
+    /// Running nodes that have lost a disk, and have not restored its chunks yet.
+    degraded: BTreeSet<NodeId>,
+}
+
+impl ChunkRisk {
+    pub fn of(view: &ClusterState, heartbeats: &[LastHeartbeat]) -> ChunkRisk {
+        let mut risk = ChunkRisk {
+            unavailable: 0,
+            redundancies: view.redundancies_at_risk(heartbeats.iter().map(|(.., it)| it)),
+            degraded: BTreeSet::new(),
+        };
+        for (node, _, heartbeat) in heartbeats.iter().filter(|it| !view.is_silent(it.0)) {
+            risk.unavailable += heartbeat.unavailable_chunks;
+            let has_lost_disk = heartbeat.disks.iter().any(|it| it.state.has_failed());
+            // The loss withdraws the node's report of a clean epoch.
+            if has_lost_disk && heartbeat.clean_epoch == Epoch::default() {
+                risk.degraded.insert(*node);
+            }
+        }
+        risk
+    }
+
+    /// Returns a redundancy that does not survive the loss of a node, together with the others that are
+    /// down or degraded.
+    pub fn exceeded_redundancy(&self, view: &ClusterState, node: NodeId) -> Option<Redundancy> {
+        let mut lacking = others_down(view, node);
+        lacking.extend(self.degraded.iter().filter(|it| **it != node));
+        let mut redundancies = self.redundancies.iter().copied();
+        redundancies.find(|it| it.tolerance() <= lacking.len())
+    }
+}
+
+/// Describes what repair cannot restore after a node is removed, if anything.
+fn describe_loss(view: &ClusterState, node: NodeId, risk: &ChunkRisk) -> Option<String> {
     let storing = view
         .members()
         .filter(|info| info.state == NodeState::Member && info.weight > 0);
@@ -287,7 +316,7 @@ fn describe_loss(
             code.needed()
         ));
     }
-    if has_chunks && let Some(text) = describe_unreadable(view, node, unavailable, at_risk) {
+    if has_chunks && let Some(text) = describe_unreadable(view, node, risk) {
         return Some(text);
     }
     let widest = view.widest_redundancy()?;
@@ -297,18 +326,13 @@ fn describe_loss(
 
 /// Describes the chunks that are unreadable without a node and the others that are down, if there are
 /// or may be any.
-fn describe_unreadable(
-    view: &ClusterState,
-    node: NodeId,
-    unavailable: u64,
-    at_risk: &[Redundancy],
-) -> Option<String> {
+fn describe_unreadable(view: &ClusterState, node: NodeId, risk: &ChunkRisk) -> Option<String> {
     let down = others_down(view, node);
-    let certainty = if unavailable > 0 && view.is_silent(node) {
+    let certainty = if risk.unavailable > 0 && view.is_silent(node) {
         "some chunks cannot be read now, and are lost".to_owned()
     } else {
-        let weak = exceeded_redundancy(view, node, at_risk)?;
-        format!("more nodes are down than {weak} tolerates, so some chunks may be lost")
+        let weak = risk.exceeded_redundancy(view, node)?;
+        format!("more nodes or disks are down than {weak} tolerates, so some chunks may be lost")
     };
     let unless = if view.members().any(|info| down.contains(&info.node)) {
         " unless an offline node returns"
@@ -326,17 +350,6 @@ fn describe_unreadable(
 fn others_down(view: &ClusterState, node: NodeId) -> BTreeSet<NodeId> {
     let in_rings = view.rings.iter().flat_map(|ring| ring.nodes().to_vec());
     BTreeSet::from_iter(in_rings.filter(|id| *id != node && view.is_silent(*id)))
-}
-
-/// Returns one of these redundancies that does not survive the loss of a node together with the others
-/// that are down.
-pub(super) fn exceeded_redundancy(
-    view: &ClusterState,
-    node: NodeId,
-    at_risk: &[Redundancy],
-) -> Option<Redundancy> {
-    let down = others_down(view, node).len();
-    at_risk.iter().copied().find(|it| it.tolerance() <= down)
 }
 
 /// Returns an addition to the message for an operator if the cluster tolerates several failures, and
@@ -481,12 +494,47 @@ mod tests {
         let nodes = || crate::cluster::topology::domains::test_nodes("a b c a b c a b c");
         let exceeded = |offline: &[u64], at_risk: [&str; 2]| {
             let view = crate::cluster::view::test_state(nodes(), offline);
-            let at_risk = at_risk.map(|it| it.parse().unwrap());
-            exceeded_redundancy(&view, NodeId(1), &at_risk).map(|it| it.to_string())
+            let risk = ChunkRisk {
+                redundancies: at_risk.map(|it| it.parse().unwrap()).into(),
+                ..ChunkRisk::of(&view, &[])
+            };
+            let exceeded = risk.exceeded_redundancy(&view, NodeId(1));
+            exceeded.map(|it| it.to_string())
         };
         assert_eq!(exceeded(&[1, 2], ["3x", "4+2"]), None);
         assert_eq!(exceeded(&[1, 2, 3], ["4x", "4+2"]).unwrap(), "4+2");
         assert_eq!(exceeded(&[1, 2, 3], ["4x", "6+3"]), None);
+    }
+
+    #[test]
+    fn a_node_that_has_lost_a_disk_counts_as_down_until_it_has_its_chunks_again() {
+        let nodes = crate::cluster::topology::domains::test_nodes("- - - - -");
+        let view = crate::cluster::view::test_state(nodes, &[1, 2]);
+        let is_needed = |state, clean_epoch| {
+            let disk = dfs_proto::DiskStatus {
+                path: "/disk".into(),
+                state,
+                reason: None,
+                total: None,
+                available: None,
+                chunks: None,
+                chunk_bytes: None,
+                io_errors: 0,
+                corrupt_chunks: 0,
+                scrubbed: None,
+            };
+            let heartbeat = dfs_proto::NodeHeartbeat {
+                disks: vec![disk],
+                clean_epoch,
+                ..Default::default()
+            };
+            let risk = ChunkRisk::of(&view, &[(NodeId(3), 0, heartbeat)]);
+            risk.exceeded_redundancy(&view, NodeId(1)).is_some()
+        };
+        use dfs_core::types::DiskState::{Failed, Healthy};
+        assert!(is_needed(Failed, Epoch(0)));
+        assert!(!is_needed(Failed, Epoch(1)));
+        assert!(!is_needed(Healthy, Epoch(0)));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use crate::auth::succession::NodeRemoval;
 use crate::placement::component::Placement;
-use crate::placement::decommission::{Decommission, exceeded_redundancy, no_node};
+use crate::placement::decommission::{ChunkRisk, Decommission, no_node};
 use dfs_core::config::units::human_duration;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::NodeId;
@@ -60,19 +60,18 @@ impl Placement {
     }
 
     /// Checks that no chunk may need this node, or another one that is down. Scans report that only when
-    /// they end, so the number of nodes that are down decides too.
+    /// they end, so the number of nodes and disks that are down decides too.
     async fn ensure_data_kept(&self, node: NodeId) -> Result<()> {
         let heartbeats = self.status.last_heartbeats().await?;
         let view = self.cluster.view();
-        let mut running = heartbeats.iter().filter(|(id, ..)| !view.is_silent(*id));
         let has_chunks = view.rings.iter().any(|ring| ring.nodes().contains(&node));
-        let at_risk = view.redundancies_at_risk(heartbeats.iter().map(|(.., it)| it));
-        let why = if running.any(|(.., it)| it.unavailable_chunks > 0) {
+        let risk = ChunkRisk::of(&view, &heartbeats);
+        let why = if risk.unavailable > 0 {
             "some chunks cannot be read without the nodes that are offline"
         } else if has_chunks && view.redundancies().iter().any(|it| it.tolerance() == 0) {
             "its 1x chunks have no other replica"
-        } else if has_chunks && exceeded_redundancy(&view, node, &at_risk).is_some() {
-            "more nodes are down than the stored chunks tolerate"
+        } else if has_chunks && risk.exceeded_redundancy(&view, node).is_some() {
+            "more nodes or disks are down than the stored chunks tolerate"
         } else {
             return Ok(());
         };
