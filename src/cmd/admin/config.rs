@@ -159,7 +159,12 @@ async fn await_tolerance(client: &Client, failures: u64) -> ToleranceStatus {
 /// Says what survives this many failures, and what does not.
 fn describe_tolerance(status: &ToleranceStatus, failures: u64) -> String {
     let mut text = if u64::from(status.of_new_content) >= failures {
-        format!("; metadata and new content survive any {failures} node failures")
+        let unless = if status.weaker.is_empty() {
+            ""
+        } else {
+            ", except as noted"
+        };
+        format!("; metadata and new content survive any {failures} node failures{unless}")
     } else {
         format!(
             ", but nothing survives {failures} node failures yet; `dfs status` shows the groups that \
