@@ -488,6 +488,7 @@ pub fn command_in(dir: &Path, args: &[&str]) -> Command {
         .current_dir(dir)
         .env_clear()
         .env("DFS_LOG_SEGMENT_SIZE", "2MiB")
+        .envs(std::env::var_os("DFS_PLANTED").map(|defect| ("DFS_PLANTED", defect)))
         .env("HOME", dir)
         .env("PATH", std::env::var_os("PATH").unwrap_or_default())
         .stdin(Stdio::null())

@@ -171,16 +171,7 @@ impl Node {
 
     /// Returns a `dfs` command that runs as the same user, in the node's home directory.
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(program());
-        command
-            .current_dir(self.home.path())
-            .env_clear()
-            .env("DFS_LOG_SEGMENT_SIZE", "2MiB")
-            .envs(std::env::var_os("DFS_PLANTED").map(|defect| ("DFS_PLANTED", defect)))
-            .env("HOME", self.home.path())
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-            .stdin(Stdio::null())
-            .args(args);
+        let mut command = cluster::command_in(self.home.path(), args);
         if !self.address.is_empty() && args.first() != Some(&"serve") {
             command.env("DFS_CLUSTER", &self.address);
         }
