@@ -51,7 +51,8 @@ pub(super) fn describe_weaker(facts: &Facts<'_>) -> Vec<String> {
             notes.push(format!(
                 "chunks with redundancy {redundancy} ({} on disk) survive fewer node failures ({}) \
                  than the cluster ({failures}); `dfs policy apply /` converts the files whose policy \
-                 is stronger, and `dfs df` shows what else holds such chunks",
+                 is stronger, but locked files, old versions, snapshots and the trash keep such chunks until \
+                 they are erased and collected",
                 human_size(usage.disk_bytes),
                 redundancy.tolerance()
             ));

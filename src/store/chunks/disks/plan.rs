@@ -358,6 +358,11 @@ pub(super) fn foreign_disk_error(dir: &Path, other: DiskOwner, own: Option<DiskO
         None => format!("node {node} of cluster {cluster}, and this node is new"),
     };
     let hint = match own {
+        // A successor has a higher id than its predecessor.
+        Some(own) if own.cluster == cluster && own.node < node => format!(
+            "if node {node} has replaced this node, keep this one stopped; otherwise check --data, \
+             --chunks and the mounts"
+        ),
         Some(_) => {
             "check --data, --chunks and the mounts; erase this directory only once its data is \
                     stored elsewhere"
