@@ -5,9 +5,9 @@ use crate::api::report::ChangeReport;
 use crate::client::Fs;
 use crate::rpc::call::Destination;
 use crate::rpc::change::ChangeRequest;
-use dfs_core::error::{Code, Result};
-use dfs_core::types::{Ceilings, DfsPath, Policy};
-use dfs_proto::call::client as call;
+use dfs_core::error::{Code, Reason, Result};
+use dfs_core::types::{Ceilings, DfsPath, Kind, Policy, ReadLevel, Redundancy};
+use dfs_proto::call::{admin, client as call};
 use dfs_proto::{AdminStep, ColdDir, Op};
 
 impl Fs<'_> {
@@ -57,6 +57,40 @@ impl Fs<'_> {
         let mut change = policy_request(path, set, reset).under(ids, "");
         change.allows_lower_tolerance = true;
         self.send_policy(change).await
+    }
+
+    /// Checks for a dry run that `path` is a directory, and that the user may give it this redundancy.
+    /// The other fields of a policy, and the right to change them, are checked only by the change.
+    ///
+    /// # Errors
+    /// As [`set_policy`](Fs::set_policy).
+    pub async fn check_policy(
+        self,
+        path: &DfsPath,
+        redundancy: Option<Redundancy>,
+        allows_lower_tolerance: bool,
+    ) -> Result<()> {
+        let kind = self.stat(path, ReadLevel::Linearizable).await?.kind();
+        if kind != Kind::Dir {
+            return Err(Reason::NotDir { kind }.at(path));
+        }
+        let Some(redundancy) = redundancy else {
+            return Ok(());
+        };
+        // Other users may repeat the redundancy that a directory has.
+        if !self.rpc.with_hello(|hello| hello.admin) {
+            let policies = self.policies(path, ReadLevel::Linearizable).await?;
+            let own = policies.last().filter(|(dir, _)| dir == path);
+            if own.is_some_and(|(_, own)| own.redundancy == Some(redundancy)) {
+                return Ok(());
+            }
+        }
+        let request = admin::CheckRedundancy {
+            redundancy,
+            allows_lower_tolerance,
+        };
+        let checked = self.rpc.call(Destination::Any, request).await;
+        checked.map_err(|error| error.at(path))
     }
 
     /// Returns the state of the conversion of cold files that a directory's own policy asks for, if any.

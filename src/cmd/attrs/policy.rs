@@ -216,6 +216,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             if versioning.object_lock {
                 set.versioning = versioning.apply_to(client.versioning().state(&path).await?)?;
             }
+            if confirm.dry_run {
+                let fs = client.fs();
+                fs.check_policy(&path, set.redundancy, allow_lower_tolerance)
+                    .await?;
+            }
             if confirm.shows_action() {
                 let policies = client.fs().policies(&path, ReadLevel::Linearizable).await?;
                 let (action, is_drastic) = describe_change(&policies, &path, set, reset);

@@ -112,6 +112,17 @@ impl Cluster {
         })
     }
 
+    /// Fails as [`Cluster::register_redundancy`] would, and changes nothing.
+    pub(crate) async fn check_redundancy(
+        &self,
+        redundancy: Redundancy,
+        allow_lower_tolerance: bool,
+    ) -> Result<()> {
+        ensure_valid(redundancy)?;
+        self.catch_up_with_root().await?;
+        ensure_fits(&self.view(), redundancy, allow_lower_tolerance)
+    }
+
     /// Records in the cluster view that chunks may be compressed.
     pub(crate) async fn enable_compression(&self) -> Result<()> {
         if self.view().has_storage_policies() {

@@ -34,6 +34,16 @@ impl Node {
             ControlRequest::Disk(node, request) => {
                 ControlResponse::Disk(Box::new(self.relay_disk_request(node, request).await?))
             }
+            ControlRequest::CheckRedundancy {
+                redundancy,
+                allows_lower_tolerance,
+            } => {
+                let cluster = &self.cluster;
+                cluster
+                    .check_redundancy(redundancy, allows_lower_tolerance)
+                    .await?;
+                ControlResponse::Done
+            }
             ControlRequest::Top(query) => {
                 ControlResponse::Top(Box::new(self.status.sample_cluster(query).await?))
             }

@@ -4,7 +4,7 @@
 use crate::admin::disks::{DiskRequest, DiskResponse};
 use crate::admin::load::{Busiest, LoadHistory, TopQuery};
 use dfs_core::config::cluster::Values;
-use dfs_core::types::{DfsPath, GroupId, NodeId};
+use dfs_core::types::{DfsPath, GroupId, NodeId, Redundancy};
 use serde::{Deserialize, Serialize};
 
 /// A request of an administrator, which any node accepts.
@@ -37,6 +37,11 @@ pub enum ControlRequest {
     },
     /// Passes a request on to the node that has the disk. Needs no quorum.
     Disk(NodeId, DiskRequest),
+    /// Fails if a policy could not set this redundancy, and changes nothing.
+    CheckRedundancy {
+        redundancy: Redundancy,
+        allows_lower_tolerance: bool,
+    },
 }
 
 /// The response to a successful [`ControlRequest`].
@@ -52,6 +57,7 @@ pub enum ControlResponse {
     /// Sorted. For a change, those from before it.
     AuditedPaths(Vec<DfsPath>),
     Disk(Box<DiskResponse>),
+    Done,
 }
 
 /// Something that may happen to nodes.

@@ -22,7 +22,7 @@ use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use bytes::Bytes;
 use dfs_core::types::{
-    CaGeneration, DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, SecretKey, Uid,
+    CaGeneration, DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, Redundancy, SecretKey, Uid,
 };
 
 calls! {
@@ -92,6 +92,7 @@ calls! {
     DrainProgress(node: NodeId) -> control::DrainProgress { DrainProgress(progress) => progress }
     Disk { node: NodeId, request: DiskRequest } as Disk(node, request)
         -> DiskResponse { Disk(response) => *response }
+    CheckRedundancy { redundancy: Redundancy, allows_lower_tolerance: bool } -> () { Done => () }
     Settings -> SettingsInfo { Settings(settings) => settings }
     SetSetting { name: String, value: Option<String>, dry_run: bool } -> SettingsInfo {
         Settings(before) => before,

@@ -311,7 +311,7 @@ fn of_control(request: &ControlRequest) -> RequestFacts<'static> {
     use KeyAccess::{Never, ReadAll, WriteAll};
     match request {
         R::Names | R::Impact(_) | R::DrainProgress(_) | R::Settings => admin_query(WriteAll),
-        R::AuditedPaths => admin_query(WriteAll),
+        R::AuditedPaths | R::CheckRedundancy { .. } => admin_query(WriteAll),
         R::SetAudited { .. } => admin_change(Never("change what is audited")),
         R::Disk(_, request) => match request.action {
             DiskAction::Show | DiskAction::CheckDrain => admin_query(WriteAll),

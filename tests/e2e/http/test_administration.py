@@ -139,6 +139,7 @@ def test_one_setting_of_a_policy_is_inherited_again_while_the_others_stay(cluste
     for bad in ({"chunk_size": "1"}, {"max_versions": "1001"}, {"compression": "gzip"}, {"trash": "1h"}):
         call(cluster, 400, "PATCH", target, bad)
     call(cluster, 409, "PATCH", target, {"redundancy": "1x"})
+    call(cluster, 409, "PATCH", f"{target}?dry_run=true", {"redundancy": "1x"})
     dry_run = call(cluster, 200, "PATCH", f"{target}?dry_run=true", {"trash_for": "1h"})
     assert dry_run == cluster.json("policy", "set", "--dry-run", "--trash-for", "1h", path)
     for _ in range(2):

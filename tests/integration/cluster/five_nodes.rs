@@ -115,6 +115,12 @@ mod slow {
         });
         until_tolerates(&cluster, 2);
         dfs(&cluster, "policy set /old --ec 4+2").fails(4);
+        dfs(&cluster, "policy set -n /old --ec 4+2").fails(4);
+        dfs(
+            &cluster,
+            "policy set -n /old --ec 4+2 --allow-lower-tolerance",
+        )
+        .ok();
         dfs(&cluster, "policy set / --reset").ok();
         assert_eq!(redundancy_of_root(&cluster)["value"], "4x");
 

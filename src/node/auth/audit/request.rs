@@ -311,6 +311,7 @@ fn control(request: &dfs_proto::ControlRequest) -> Action {
                 A::Show | A::CheckDrain => Action::new("disk drain"),
             }
         }
+        R::CheckRedundancy { .. } => Action::new("policy set"),
         R::Top(_) => Action::new("top"),
         R::LoadHistory => Action::new("status"),
         R::AuditedPaths => Action::new("audit ls"),

@@ -32,8 +32,8 @@ pub(super) async fn get_policy(
 
 /// Change the policy of a directory and everything below it
 ///
-/// The user must own the directory or be an administrator. A dry run describes the change, but does
-/// not check that the cluster would accept it.
+/// The user must own the directory or be an administrator. A dry run describes the change, and checks
+/// the path and the redundancy. The change itself may still be rejected.
 #[utoipa::path(
     patch, path = "/v1/policies/{path}", tag = "policies",
     params(DryRunQuery, ChangeHeaders),
@@ -59,10 +59,14 @@ pub(super) async fn change_policy(
     let own = own.map(|(_, own)| *own).unwrap_or_default();
     let (set, reset) = body.value.resolve(own)?;
     let (action, _) = describe_change(&policies, &path, set, reset);
+    let allows_lower_tolerance =
+        body.value.allow_lower_tolerance || (reset && set.redundancy == own.redundancy);
     if query.dry_run {
+        fs.check_policy(&path, set.redundancy, allows_lower_tolerance)
+            .await?;
         return Ok(Json(DryRunJson::new(&action, None)).into_response());
     }
-    if body.value.allow_lower_tolerance || (reset && set.redundancy == own.redundancy) {
+    if allows_lower_tolerance {
         fs.set_policy_allowing_lower_tolerance(&path, set, reset, &change.ids)
             .await?;
     } else {
