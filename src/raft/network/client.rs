@@ -10,14 +10,13 @@ use crate::network::thrifty::Thrifty;
 use crate::network::votes::PendingVotes;
 use crate::storage::state_machine::SnapshotHandle;
 use crate::traits::{PeerTransport, Route, SendMode, StateMachine};
-use crate::types::{LogId, StoredMembership, Types, Vote, display_log_id};
+use crate::types::{Entry, LogId, StoredMembership, Types, Vote, display_log_id};
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::limits::with_round_trips;
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{BoxStream, Stream};
-use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
@@ -25,6 +24,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
+use openraft::{EntryPayload, OptionalSend};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -41,6 +41,9 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(60);
 const VOTE_TIMEOUT: Duration = Duration::from_millis(190);
 /// Time limit for the target of a leadership transfer to receive the entries that it lacks.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(400);
+/// An append up to this size is sent even if the replica may reject it. It takes half a second at
+/// 1 Mbit/s, and on a fast link less than the round trip of a probe.
+const UNPROBED_BYTES_MAX: usize = 64 << 10;
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
 pub(super) type SnapshotResult<T> = Result<T, StreamingError<Types>>;
@@ -242,6 +245,64 @@ impl ReplicaClient {
         codec::decode(&reply).map_err(|e| NetworkError::from_string(e).into())
     }
 
+    /// Leaves out the entries that the replica has got with a snapshot. The append is sent even if
+    /// none is left, because its response also confirms the leadership.
+    fn skip_installed(&self, append: &mut AppendEntriesRequest<Types>) {
+        let installed = self.factory.progress_tracker.installed_up_to(self.route.to);
+        let covered = (append.entries).partition_point(|it| Some(it.log_id) <= installed);
+        if let Some(last) = append.entries.drain(..covered).next_back() {
+            append.prev_log_id = Some(last.log_id);
+        }
+    }
+
+    /// Returns an empty append to send first, if this one is large and may not continue the replica's
+    /// log. openraft searches for the end of that log with full appends, and each miss would waste one.
+    fn probe_for(
+        &self,
+        append: &AppendEntriesRequest<Types>,
+    ) -> Option<AppendEntriesRequest<Types>> {
+        let previous = append.prev_log_id;
+        let len = |entry: &Entry| match &entry.payload {
+            EntryPayload::Normal(command) => command.len,
+            _ => 0,
+        };
+        let is_needed = previous > self.known_durable(previous)
+            && append.entries.iter().map(len).sum::<usize>() > UNPROBED_BYTES_MAX;
+        is_needed.then(|| AppendEntriesRequest {
+            entries: Vec::new(),
+            ..*append
+        })
+    }
+
+    async fn send_append(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+    ) -> RpcResult<AppendEntriesResponse<Types>> {
+        if self.factory.withholds_appends.load(Ordering::Relaxed) {
+            return Err(Unreachable::from_string("this leader reaches no quorum").into());
+        }
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|e| e.log_id).or(previous);
+        let durable = self.known_durable(previous);
+        let sent = self.factory.thrifty.before_send(&request);
+        let request = Request::Append(request.into());
+        let response = match self.kind {
+            ClientKind::Heartbeats => self.send_heartbeat(request).await?,
+            _ => self.call(request, APPEND_TIMEOUT).await?,
+        };
+        match response {
+            Response::Append(reply) => {
+                let response = reply.into();
+                self.check_for_reversion(durable, previous, last, &response)?;
+                if let (Some(append), AppendEntriesResponse::Success) = (sent, &response) {
+                    self.factory.thrifty.pause_after(append).await;
+                }
+                Ok(response)
+            }
+            other => unexpected(&other),
+        }
+    }
+
     /// Sends a heartbeat, and gives it up if a ReadIndex round interrupts it. That never happens twice
     /// in a row, so the responses of a follower that is slower than the rounds still arrive.
     async fn send_heartbeat(&mut self, request: Request) -> RpcResult<Response> {
@@ -330,32 +391,17 @@ impl RaftNetworkV2<Types> for ReplicaClient {
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Types>,
+        mut request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<Types>> {
-        if self.factory.withholds_appends.load(Ordering::Relaxed) {
-            return Err(Unreachable::from_string("this leader reaches no quorum").into());
-        }
-        let previous = request.prev_log_id;
-        let last = request.entries.last().map(|e| e.log_id).or(previous);
-        let durable = self.known_durable(previous);
-        let sent = self.factory.thrifty.before_send(&request);
-        let request = Request::Append(request.into());
-        let response = match self.kind {
-            ClientKind::Heartbeats => self.send_heartbeat(request).await?,
-            _ => self.call(request, APPEND_TIMEOUT).await?,
-        };
-        match response {
-            Response::Append(reply) => {
-                let response = reply.into();
-                self.check_for_reversion(durable, previous, last, &response)?;
-                if let (Some(append), AppendEntriesResponse::Success) = (sent, &response) {
-                    self.factory.thrifty.pause_after(append).await;
-                }
-                Ok(response)
+        self.skip_installed(&mut request);
+        if let Some(probe) = self.probe_for(&request) {
+            let response = self.send_append(probe).await?;
+            if response != AppendEntriesResponse::Success {
+                return Ok(response);
             }
-            other => unexpected(&other),
         }
+        self.send_append(request).await
     }
 
     fn stream_append<'s, S>(

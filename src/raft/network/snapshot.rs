@@ -2,8 +2,8 @@
 //!
 //! openraft's snapshot is only a position and its membership. The real snapshot is built when
 //! openraft wants to send one, so it may be at a newer entry. The receiver installs it at that
-//! newer entry. The leader continues after the position that openraft knows, and the receiver
-//! acknowledges the entries that it already has. Building a snapshot is expensive, so it is offered
+//! newer entry. openraft continues after the position that it knows, and `ReplicaClient` leaves out
+//! the entries that the receiver already has. Building a snapshot is expensive, so it is offered
 //! first.
 
 use crate::format::message::{Request, Response, SnapshotHeader};
@@ -86,7 +86,11 @@ impl ReplicaClient {
             return Err(ReplicationClosed::new("no longer the leader").into());
         }
         let sent = self.send(vote, &snapshot).await;
-        sent.map_err(|error| self.record_failure(error, started))
+        let peer_vote = sent.map_err(|error| self.record_failure(error, started))?;
+        if peer_vote == vote {
+            (self.factory.progress_tracker).record_installed(self.route.to, at);
+        }
+        Ok(peer_vote)
     }
 
     /// Records the size of the snapshot.

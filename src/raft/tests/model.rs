@@ -411,6 +411,8 @@ pub(crate) struct ModelNetwork {
     pub(crate) groups: Mutex<BTreeMap<NodeId, Arc<RaftGroup>>>,
     isolated: Mutex<BTreeSet<NodeId>>,
     pub(crate) calls: AtomicU64,
+    /// Size of those messages.
+    pub(crate) bytes: AtomicU64,
     /// Number of messages that were eligible for batching.
     pub(crate) heartbeats: AtomicU64,
     /// Number of snapshots sent, and number of snapshot responses still to drop.
@@ -504,6 +506,7 @@ impl PeerTransport for ModelTransport {
     ) -> BoxFuture<'_, Result<Bytes>> {
         self.network.calls.fetch_add(1, Ordering::Relaxed);
         let message = Bytes::from(message.finish().concat());
+        (self.network.bytes).fetch_add(message.len() as u64, Ordering::Relaxed);
         let envelope: Envelope = codec::decode(&message).unwrap();
         let may_wait = matches!(envelope.request, Request::Transfer(_) | Request::ReadIndex);
         assert_eq!(may_wait, mode == SendMode::Unbatched);

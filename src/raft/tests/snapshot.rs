@@ -83,6 +83,21 @@ async fn empty_replica_gets_a_snapshot_even_if_the_log_is_complete() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_replica_gets_no_large_entries_before_or_after_a_snapshot_that_has_them() {
+    let mut cluster = Cluster::start(1, 104).await;
+    cluster.leader().await;
+    let large = "a".repeat(100_000);
+    for _ in 0..40 {
+        cluster.propose(1, &large).await.unwrap();
+    }
+    cluster.add_empty(2).await;
+    cluster.add_learner_and_catch_up(2).await;
+    cluster.wait_converged(&[1, 2], 40).await;
+    let sent = cluster.network.bytes.load(Relaxed);
+    assert!(sent < large.len() as u64, "{sent} bytes");
+}
+
+#[tokio::test(start_paused = true)]
 async fn learner_catches_up_with_one_snapshot_during_ten_thousand_writes() {
     let mut cluster = compacted(103).await;
     cluster.add_empty(4).await;
