@@ -136,8 +136,10 @@ class DfsStore(Store):
 
     def _add_node(self, disks, args):
         args = [*args, *(f"--chunks={disk.path}" for disk in disks)]
-        # Small segments of the log only shorten the start.
-        self.cluster.add_node(args=args, env=STEADY | {"DFS_LOG_SEGMENT_SIZE": "4MiB"})
+        # A node finds out at its start whether a disk seeks, so the disks take their time meanwhile.
+        with Usage(disks) if disks else contextlib.nullcontext():
+            # Small segments of the log only shorten the start.
+            self.cluster.add_node(args=args, env=STEADY | {"DFS_LOG_SEGMENT_SIZE": "4MiB"})
         # A disk in use has all these directories. On a new one, each would cost a sync.
         for disk in disks:
             for prefix in range(256):
@@ -360,7 +362,7 @@ def reads_during_repair(bench, size):
     keys = store.fill("read", bench.scaled(1200, least=40), READ_BYTES)
     random.Random(1).shuffle(keys)
     # At least 16 files, so that each survivor lacks some.
-    count = bench.scaled(512 * MIB // size, least=16)
+    count = bench.scaled(1024 * MIB // size, least=16)
     store.fill("repaired", count, size, "--replicas", "2")
     store.settle(seconds=2)
     # After the repair, each survivor has every chunk.
