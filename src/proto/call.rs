@@ -218,6 +218,13 @@ calls! {
     CheckLeaderRecords { group: GroupId } as CheckLeaderRecords(group)
         -> CheckedRecords { CheckedRecords(checked) => *checked }
 
+    /// Returns the hash of a replica's records at one entry.
+    HashState { group: GroupId, replica: ReplicaId, index: LogIndex }
+        -> u64 { StateHash(hash) => hash }
+
+    /// Stops a replica that differs from a majority.
+    StopDiverged { group: GroupId, replica: ReplicaId, index: LogIndex } -> () { Done => () }
+
     /// Returns one record of the receiver's replica, if it exists.
     Record { group: GroupId, key: Bytes } -> Option<Bytes> { Record(value) => value }
 

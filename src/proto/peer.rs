@@ -342,6 +342,18 @@ pub enum PeerRequest {
     FetchView {
         version: u64,
     },
+    /// Returns the hash of a replica's records as of this entry: a hash marker, or the last one.
+    HashState {
+        group: GroupId,
+        replica: ReplicaId,
+        index: LogIndex,
+    },
+    /// Stops a replica for good, because it differed from a majority of the voters at this entry.
+    StopDiverged {
+        group: GroupId,
+        replica: ReplicaId,
+        index: LogIndex,
+    },
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -426,6 +438,7 @@ pub enum PeerResponse {
     Located(Vec<Option<FragmentPlace>>),
     /// Followed by the raw bytes of each, in this order.
     Fragments(Vec<(FragmentId, FragmentHead)>),
+    StateHash(u64),
 }
 
 /// One Raft message to a replica.

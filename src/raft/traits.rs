@@ -29,6 +29,8 @@ pub enum CommittedPayload {
     /// A new leader's no-op entry, which only advances the applied position.
     Blank,
     Command(Bytes),
+    /// Changes nothing, and names a position at which the replicas compare their states.
+    HashMarker,
     /// The group's new membership, encoded. Stored with the applied position.
     Members(Bytes),
 }

@@ -2,7 +2,7 @@
 //! starts, and writes it before it acts on it.
 //!
 //! `DIR/recovery` is a state file whose body is an encoded [`RecoveryRecord`]. It exists only on
-//! nodes that have survived a recovery.
+//! nodes that have survived a recovery, or have had a replica that differed from the others.
 
 use crate::state_file::{BodyBytes, Contents, StateFile};
 use dfs_core::codec;
@@ -45,6 +45,8 @@ pub struct RecoveryRecord {
     pub ban: Ban,
     /// The replicas that must never run again under these ids.
     pub set_aside: BTreeMap<GroupId, ReplicaId>,
+    /// The latest replica of each group that differed from a majority. It never runs again either.
+    pub diverged: BTreeMap<GroupId, ReplicaId>,
 }
 
 /// Saves the record. Durable on return.
@@ -82,6 +84,7 @@ mod tests {
                 lost: [NodeId(2), NodeId(3)].into(),
             },
             set_aside: [(GroupId::FIRST, ReplicaId(4))].into(),
+            diverged: [(GroupId::ROOT, ReplicaId(5))].into(),
         });
     }
 }

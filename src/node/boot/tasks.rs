@@ -24,6 +24,7 @@ use crate::placement::faults::{FaultWorker, StepDownWorker};
 use crate::placement::membership::{MembershipWorker, StaleReplicaWorker};
 use crate::placement::redundancies::RedundancyWorker;
 use crate::repair::backfill::BackfillWorker;
+use crate::repair::consistency::ConsistencyWorker;
 use crate::repair::disks::{AdoptionWorker, DiskCheckWorker, DiskDrainWorker};
 use crate::repair::gc::GcWorker;
 use crate::repair::log::LogRepairWorker;
@@ -99,4 +100,5 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn::<DiskCheckWorker>(spawn, &node.repair);
     runner.spawn::<DiskDrainWorker>(spawn, &node.repair);
     runner.spawn::<AdoptionWorker>(spawn, &node.repair);
+    runner.spawn::<ConsistencyWorker>(spawn, &node.repair);
 }

@@ -3,6 +3,7 @@
 use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
 use crate::local::Local;
+use crate::repair::consistency_state::ConsistencyState;
 use crate::repair::progress::BackfillProgress;
 use crate::repair::scrub_jobs::Scrub;
 use crate::repair::shared_pages::SharedPages;
@@ -59,6 +60,7 @@ pub(crate) struct Repair {
     /// Those of the last complete backfill scan.
     pub(super) unreadable_chunks: Mutex<Arc<UnreadableChunks>>,
     pub(super) scrub: Scrub,
+    pub(super) consistency: ConsistencyState,
     /// State of chunk garbage collection.
     pub(super) gc: GcState,
     pub(super) space: SpaceCounts,
@@ -86,6 +88,7 @@ impl Repair {
             suspect_chunks: Mutex::default(),
             unreadable_chunks: Mutex::default(),
             scrub: Scrub::default(),
+            consistency: ConsistencyState::default(),
             gc: GcState::new(),
             space: SpaceCounts::default(),
             totals: RepairTotals::default(),

@@ -3,6 +3,7 @@
 //! - `component`: the component's state.
 //! - `backfill`: keeps on this node the fragments that belong here; `progress` has its counters, and
 //!   `topology` what a scan depends on.
+//! - `consistency`: compares the replicas of each group; `consistency_state` has what it has found.
 //! - `damage`: whether the cluster has unreadable chunks, and which.
 //! - `disks`: checks, replaces and drains the chunk disks.
 //! - `gc`: deletes unreferenced chunks; `all_shards` finds them, and `stall` notices if that fails.
@@ -15,6 +16,8 @@
 mod all_shards;
 pub(crate) mod backfill;
 pub(crate) mod component;
+pub(crate) mod consistency;
+mod consistency_state;
 mod damage;
 pub(crate) mod disks;
 pub(crate) mod gc;

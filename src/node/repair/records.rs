@@ -22,14 +22,11 @@ use crate::replica::manager::RunningReplica;
 use crate::replica::state_machine::no_replica;
 use crate::replica::state_machine::suspects::RECHECK_AFTER;
 use bytes::Bytes;
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkHash, GroupId, NodeId, ReplicaId};
 use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{CheckedChunks, CheckedRecords, FsckReport, call};
-use dfs_shard::read;
-use dfs_shard::schema::keys;
 use dfs_store::KeyspaceRead;
 use dfs_store::chunks::ChunkCheckReport;
 use dfs_store::meta::CorruptRecord;
@@ -149,14 +146,8 @@ impl Repair {
         })
     }
 
-    /// Checks the records of a group's other voters, compares them with this leader's, and adds the
-    /// problems to the report.
-    pub(crate) async fn check_follower_records(
-        &self,
-        own: &CheckedRecords,
-        group: GroupId,
-        report: &mut FsckReport,
-    ) {
+    /// Checks the records of a group's other voters, and adds the problems to the report.
+    pub(crate) async fn check_follower_records(&self, group: GroupId, report: &mut FsckReport) {
         let members = self.replicas.raft(group).map(|raft| raft.members());
         let voters = members.into_iter().flat_map(|members| members.voters);
         let nodes = voters
@@ -173,10 +164,6 @@ impl Repair {
         });
         for (node, checked) in join_all(checks).await {
             let problems = match checked {
-                Ok(checked) if checked.differs(own) => {
-                    let at = own.applied;
-                    vec![format!("its state at entry {at} differs from the leader's")]
-                }
                 Ok(checked) => checked.report.problems,
                 Err(error) => vec![format!("its records could not be checked ({error})")],
             };
@@ -343,56 +330,30 @@ impl Repair {
 
 fn check_replica(running: &RunningReplica) -> Result<CheckedRecords> {
     let (mark, view) = running.machine().state()?;
-    let (report, state) = match running {
-        RunningReplica::Root(_) => check_root(&view),
+    let report = match running {
+        // Reading a record verifies its checksum.
+        RunningReplica::Root(_) => {
+            (view.scan(&[], None, &mut |_, _| Ok(true))).map(|()| FsckReport::default())
+        }
         RunningReplica::Shard(_) => check_shard(&view),
-    }
-    .or_else(as_problem)?;
+    };
     Ok(CheckedRecords {
         applied: mark.position.index,
-        state,
-        report,
+        report: report.or_else(as_problem)?,
     })
 }
 
+fn check_shard(view: &dyn KeyspaceRead) -> Result<FsckReport> {
+    dfs_shard::check::check(&dfs_shard::ShardView::new(view)?)
+}
+
 /// Converts corruption that aborts a check into a finding of that check.
-fn as_problem(error: Error) -> Result<(FsckReport, u64)> {
+fn as_problem(error: Error) -> Result<FsckReport> {
     if error.code != Code::Corrupt {
         return Err(error);
     }
-    let report = FsckReport {
+    Ok(FsckReport {
         problems: vec![error.to_string()],
         ..FsckReport::default()
-    };
-    Ok((report, 0))
-}
-
-/// Reads every record of the root group. The state digest is their hash.
-fn check_root(view: &dyn KeyspaceRead) -> Result<(FsckReport, u64)> {
-    let mut state = blake3::Hasher::new();
-    view.scan(&[], None, &mut |key, value| {
-        state.update(key).update(value);
-        Ok(true)
-    })?;
-    Ok((FsckReport::default(), short_digest(&state)))
-}
-
-/// Checks a shard. Its state digest covers the header and the root directory's record, which hold
-/// counts and checksums of all other records.
-fn check_shard(view: &dyn KeyspaceRead) -> Result<(FsckReport, u64)> {
-    let view = &dfs_shard::ShardView::new(view)?;
-    let report = dfs_shard::check::check(view)?;
-    let header = read::header(view)?;
-    let mut state = blake3::Hasher::new();
-    state.update(&codec::encode(&header));
-    if let Some(root) = view.get(&keys::dir(header.root))? {
-        state.update(&root);
-    }
-    Ok((report, short_digest(&state)))
-}
-
-fn short_digest(state: &blake3::Hasher) -> u64 {
-    let hash = state.finalize();
-    let first = hash.as_bytes().first_chunk::<8>();
-    u64::from_le_bytes(*first.expect("a hash has 32 bytes"))
+    })
 }

@@ -23,6 +23,10 @@ pub struct ReplicaMetrics {
     pub snapshots_built: Counter,
     pub snapshot_bytes: Counter,
     pub snapshots_installed: Counter,
+    /// Consistency checks that this node has led to a result.
+    pub comparisons: Counter,
+    /// Local replicas that were stopped because they differed from a majority.
+    pub diverged: Counter,
     /// Reads of names, by `level` and by the `role` of the replica. Linearizable ones are not counted.
     pub reads: Family<[(&'static str, &'static str); 2], Counter>,
     /// Applied changes of delegations, by `mode` and `event`.

@@ -344,6 +344,22 @@ impl Node {
                 let root = self.replicas.ensure_root_leader()?;
                 list_tokens_as_leader(&root).await.map(PeerResponse::Tokens)
             }
+            PeerRequest::HashState {
+                group,
+                replica,
+                index,
+            } => {
+                let hash = self.repair.hash_state_for_peer(group, replica, index);
+                hash.await.map(PeerResponse::StateHash)
+            }
+            PeerRequest::StopDiverged {
+                group,
+                replica,
+                index,
+            } => {
+                self.repair.stop_diverged(group, replica, index).await?;
+                Ok(PeerResponse::Done)
+            }
             PeerRequest::CheckRecords(group) => {
                 let checked = self.repair.check_records(group).await?;
                 Ok(PeerResponse::CheckedRecords(Box::new(checked)))

@@ -1,8 +1,8 @@
 //! `dfs fsck`: a read-only check, served by the shard's leader. It checks the records, recursive
-//! stats, subtree checksums and references of every replica, and that every referenced chunk is on
-//! its whole acting set, or on handoff nodes for the owners without space. On request it first
-//! verifies the bytes of all chunks on all nodes. That takes corrupt copies out of use, so that the
-//! references then name the files that they belong to.
+//! stats, subtree checksums and references of every replica, that the replicas are equal, and that
+//! every referenced chunk is on its whole acting set, or on handoff nodes for the owners without
+//! space. On request it first verifies the bytes of all chunks on all nodes. That takes corrupt
+//! copies out of use, so that the references then name the files that they belong to.
 //!
 //! A check may take days, so the client requests it in parts. A new leader resumes where the last
 //! one stopped, and no work continues for a client that has disconnected. The record check is a
@@ -246,10 +246,10 @@ impl Status {
     /// `chunks` is set, takes the chunk counts from the node heartbeats.
     async fn fsck_records(&self, shard: GroupId, chunks: bool, found: &mut FsckPart) -> Result<()> {
         let own = self.repair.check_records(shard).await?;
-        let mut report = own.report.clone();
-        self.repair
-            .check_follower_records(&own, shard, &mut report)
-            .await;
+        let mut report = own.report;
+        self.repair.check_follower_records(shard, &mut report).await;
+        let differences = Box::pin(self.repair.find_differences(shard, own.applied));
+        report.problems.extend(differences.await);
         report.chunks = 0;
         report.chunk_bytes = 0;
         found.add(FsckPart { report, omitted: 0 });

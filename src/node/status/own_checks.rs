@@ -2,7 +2,7 @@
 //! than corruption, and its traffic.
 
 use crate::status::component::Status;
-use crate::status::health::checks::warning;
+use crate::status::health::checks::{critical, warning};
 use crate::status::vitals::certificates;
 use crate::status::vitals::lag::Follower;
 use crate::status::vitals::rates::Counters;
@@ -11,6 +11,9 @@ use dfs_core::error::Error;
 use dfs_core::types::{Extensions, GroupId, NameRange, valid_until};
 use dfs_proto::{HealthCheck, Severity, Traffic, WeakPolicies};
 use std::time::Duration;
+
+/// Keeps the heartbeat small if all shards have the same problem.
+const REPORTED_MAX: usize = 8;
 
 impl Status {
     /// Samples this node's counters. Returns its checks about itself, and its recent traffic.
@@ -31,6 +34,7 @@ impl Status {
         checks.extend(self.unsplittable.lock().clone());
         checks.extend(self.bucket_checks.lock().clone());
         checks.extend(self.gc_check());
+        checks.extend(self.consistency_checks());
         let followers = self.followers();
         let counters = Counters {
             at: now,
@@ -47,8 +51,6 @@ impl Status {
 
     /// Sets the shards that are too large, each with the reason why it cannot be split.
     pub(crate) fn set_unsplittable<'e>(&self, shards: impl Iterator<Item = (GroupId, &'e Error)>) {
-        /// Keeps the heartbeat small if no shard can be split.
-        const REPORTED_MAX: usize = 8;
         let check = |(shard, error): (GroupId, &Error)| {
             let prefix = self.cluster.shard_prefix(shard).unwrap_or_default();
             let prefix = NameRange::describe_prefix(&prefix);
@@ -185,6 +187,30 @@ impl Status {
             };
             let what = format!("{subject}: its clock is {amount} {side} that of {others}");
             checks.push(warning("clock_wrong", &subject, what, hint));
+        }
+        checks
+    }
+
+    fn consistency_checks(&self) -> Vec<HealthCheck> {
+        let mut checks = Vec::new();
+        for (group, nodes) in self.repair.disagreements().into_iter().take(REPORTED_MAX) {
+            let nodes = Vec::from_iter(nodes.iter().map(|node| format!("node {node}"))).join(", ");
+            let what = format!(
+                "the replicas of group {group} on {nodes} differ, and no majority of its voters agree"
+            );
+            let hint = "start the nodes of its other voters; if all run, make a backup and run \
+                        `dfs fsck`";
+            let subject = format!("shard {group}");
+            checks.push(critical("replicas_differ", &subject, what, hint));
+        }
+        if let Some(group) = self.repair.recently_diverged() {
+            let subject = format!("node {}", self.local.id);
+            let what = format!(
+                "{subject}: its replica of group {group} differed from a majority, and is rebuilt"
+            );
+            let hint = "the old one is kept in `set-aside/` of its data directory; test the \
+                        machine's memory, and report this as a bug";
+            checks.push(warning("replica_diverged", &subject, what, hint));
         }
         checks
     }

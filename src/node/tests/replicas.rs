@@ -75,6 +75,33 @@ fn a_replica_starts_after_saving_the_replica_list_ran_out_of_space() {
     });
 }
 
+#[test]
+fn the_state_at_a_marker_is_hashed_after_later_entries_but_not_for_ever() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(48)).await.unwrap();
+        let shard = process.shard();
+        let replica = shard.raft.status().replica;
+        let hash_at = |index| (process.node.repair).hash_state_for_peer(GROUP, replica, index);
+        let last = || LogIndex(shard.raft.status().applied);
+        // The entry changes the shard's time.
+        let change_after = async |seconds| {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            shard.proposer.barrier().await.unwrap();
+        };
+        let unmarked = last();
+        let before = hash_at(unmarked).await.unwrap();
+        let marker = shard.raft.propose_hash_marker().await.unwrap();
+        change_after(1).await;
+        assert_eq!(hash_at(marker).await.unwrap(), before);
+        assert_ne!(hash_at(marker.next()).await.unwrap(), before);
+        assert_eq!(hash_at(unmarked).await.unwrap_err().code, Code::Busy);
+        let marker = shard.raft.propose_hash_marker().await.unwrap();
+        change_after(60).await;
+        assert_eq!(hash_at(marker).await.unwrap_err().code, Code::Busy);
+        process.stop();
+    });
+}
+
 /// Another replica may need them, even if they are flushed here.
 #[test]
 fn the_newest_entries_stay_in_the_log() {

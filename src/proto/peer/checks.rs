@@ -9,18 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct CheckedRecords {
     /// The last entry applied to the records.
     pub applied: LogIndex,
-    /// Hash of the state, equal on replicas with the same applied index. 0: too corrupt to compute.
-    pub state: u64,
     pub report: FsckReport,
-}
-
-impl CheckedRecords {
-    /// Returns true if both have the same applied index but different states. An unknown state hash
-    /// does not count as different.
-    pub fn differs(&self, other: &CheckedRecords) -> bool {
-        let both_known = self.state != 0 && other.state != 0;
-        both_known && self.applied == other.applied && self.state != other.state
-    }
 }
 
 /// The result of verifying one batch of a node's chunks.

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) enum Payload<'a> {
     /// A new leader's no-op entry.
     Blank,
-    /// A command of the state machine.
+    /// A command of the state machine. An empty one is a hash marker.
     Command(#[serde(serialize_with = "as_bytes")] &'a [u8]),
     /// A new membership.
     Members(MembersRecord),

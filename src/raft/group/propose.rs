@@ -9,6 +9,7 @@ use crate::types::{Command, LeaderId, Types};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits;
+use dfs_core::types::LogIndex;
 use futures::future::{BoxFuture, Either, select};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -32,7 +33,16 @@ impl RaftGroup {
     /// `may_have_happened` if the result is unknown. A partitioned leader fails within two seconds
     /// in a rack.
     pub async fn propose(&self, command: Bytes) -> Result<Reply> {
-        self.propose_if(None, command.into()).await
+        Ok(self.propose_if(None, command.into()).await?.1)
+    }
+
+    /// Like [`propose`](Self::propose), for a [hash marker](crate::CommittedPayload::HashMarker).
+    /// Returns its index.
+    ///
+    /// # Errors
+    /// As `propose`.
+    pub async fn propose_hash_marker(&self) -> Result<LogIndex> {
+        Ok(self.propose_if(None, Bytes::new().into()).await?.0)
     }
 
     /// Like [`propose`](Self::propose), for a command that was prepared while this replica led in
@@ -41,10 +51,14 @@ impl RaftGroup {
     /// # Errors
     /// `busy` if this replica leads in another term; otherwise as `propose`.
     pub async fn propose_in_term(&self, term: u64, command: Command) -> Result<Reply> {
-        self.propose_if(Some(term), command).await
+        Ok(self.propose_if(Some(term), command).await?.1)
     }
 
-    fn propose_if(&self, term: Option<u64>, command: Command) -> BoxFuture<'_, Result<Reply>> {
+    fn propose_if(
+        &self,
+        term: Option<u64>,
+        command: Command,
+    ) -> BoxFuture<'_, Result<(LogIndex, Reply)>> {
         Box::pin(async move {
             self.ensure_not_suspended()?;
             self.record_activity();
@@ -73,10 +87,10 @@ impl RaftGroup {
         })
     }
 
-    async fn write(&self, term: Option<u64>, command: Command) -> Result<Reply> {
+    async fn write(&self, term: Option<u64>, command: Command) -> Result<(LogIndex, Reply)> {
         let written = self.write_with_lease_retry(|| self.write_once(term, command.clone()));
         match written.await {
-            Ok(written) => Ok(written.data.0),
+            Ok(written) => Ok((LogIndex(written.log_id.index), written.data.0)),
             Err(e) if error::leader_hint(&e) == Some(self.replica.0) => {
                 let why = "the group's leadership changed while the request was being prepared";
                 Err(Error::new(Code::Busy, why).hint("try again"))

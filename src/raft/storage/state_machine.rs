@@ -112,6 +112,7 @@ fn committed(entry: Entry) -> Committed {
     let position = position(&entry.log_id);
     let payload = match entry.payload {
         EntryPayload::Blank => CommittedPayload::Blank,
+        EntryPayload::Normal(command) if command.len == 0 => CommittedPayload::HashMarker,
         EntryPayload::Normal(command) => CommittedPayload::Command(command.bytes()),
         EntryPayload::Membership(members) => {
             CommittedPayload::Members(stored::encode_members(Some(position), &members))

@@ -340,7 +340,7 @@ impl StateMachine for Journal {
                 assert_eq!(position.index, expected, "entries are applied in order");
                 live.mark.position = position;
                 match label {
-                    CommittedPayload::Blank => {}
+                    CommittedPayload::Blank | CommittedPayload::HashMarker => {}
                     CommittedPayload::Members(members) => live.mark.members = members,
                     CommittedPayload::Command(command) => live.commands.push(command),
                 }

@@ -13,6 +13,11 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub fn check(run: &mut Run) {
+    // The nodes rebuild a replica that differs, which must not hide that it did.
+    for group in run.cluster.diverged_groups() {
+        let text = format!("a replica of group {group} has differed from a majority");
+        run.violations.push(text);
+    }
     let end = run.cluster.world.now() + CONVERGENCE_TIMEOUT;
     while !compare_replicas(run) {
         if run.cluster.world.now() >= end {

@@ -16,6 +16,7 @@
 use crate::KeyspaceRead;
 use crate::meta::replicas::{ReplicaApplyState, TREE_TABLES};
 use crate::meta::view::ReadView;
+use crate::record::record_hash;
 use crate::reserve::LOW_SPACE_BYTES;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use dfs_core::codec;
@@ -245,6 +246,34 @@ fn next_frame(view: &ReadView, left: &mut Vec<RecordSource>) -> Result<Frame> {
         }
     }
     Ok(frame)
+}
+
+/// Hashes the records that a Raft snapshot of a view would have, in steps of one frame. The hash is
+/// a sum, because their order depends on whether the replica shares its keyspace.
+pub struct StateHasher {
+    view: ReadView,
+    left: Vec<RecordSource>,
+    sum: u64,
+}
+
+impl StateHasher {
+    /// `tree` is called only if the view shares its keyspace.
+    pub fn new(view: ReadView, tree: SubtreeIterator) -> StateHasher {
+        let left = sources(&view, tree);
+        StateHasher { view, left, sum: 0 }
+    }
+
+    /// Reads the next records, and returns the hash if they were the last. Blocks.
+    ///
+    /// # Errors
+    /// `corrupt` if a record is corrupt.
+    pub fn step(&mut self) -> Result<Option<u64>> {
+        let frame = next_frame(&self.view, &mut self.left)?;
+        for (key, value) in records(frame.body.freeze()).expect("the frame was just encoded") {
+            self.sum = self.sum.wrapping_add(record_hash(&key, &value));
+        }
+        Ok(self.left.is_empty().then_some(self.sum))
+    }
 }
 
 /// Reads a Raft snapshot file sequentially, verifying its checksums.

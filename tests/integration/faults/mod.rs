@@ -3,6 +3,7 @@
 mod corruption;
 mod disks;
 mod distance;
+mod divergence;
 mod erasure;
 mod host_faults;
 mod kill;

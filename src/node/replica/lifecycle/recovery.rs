@@ -6,6 +6,8 @@
 //! 2. Only such a replica is made the only voter. Its new id becomes durable last, so a crash
 //!    before that leaves it set aside.
 //! 3. Any other replica that is set aside is saved as a Raft snapshot before it is removed.
+//!
+//! Rules 1 and 3 also hold for a replica that the consistency check has found to differ.
 
 use crate::replica::manager::Replicas;
 use crate::replica::state_machine::apply::BOOTSTRAP_POSITION;
@@ -24,6 +26,8 @@ use std::sync::Arc;
 
 /// Directory for the snapshots of rule 3, relative to the data directory.
 pub(crate) const SET_ASIDE_DIR: &str = "set-aside";
+
+const DIVERGED: &str = "its records differ from those of a majority";
 
 /// The request to make a local replica the only voter of its group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +52,11 @@ impl Replicas {
     /// The file is corrupt or unreadable.
     pub(crate) async fn load_recovery(&self) -> Result<()> {
         let record = recovery_file::load(&*self.env.disk, &self.local.data).await?;
+        for (&group, &replica) in &record.diverged {
+            if self.local_replica_id(group) == Some(replica) {
+                self.mark_broken(group, replica, DIVERGED.into());
+            }
+        }
         *self.recovery.write() = record;
         let mut waiting = self.awaiting_repair.write();
         waiting.retain(|group, (replica, _)| !self.is_set_aside(*group, *replica));
@@ -73,15 +82,48 @@ impl Replicas {
         self.update_recovery(add).await?;
         for (group, replica) in replicas {
             self.awaiting_repair.write().remove(&group);
-            let running = self.take_running(group);
-            if let Some(running) = running
-                && let Err(error) = running.raft().shutdown().await
-            {
-                tracing::debug!(%group, %error, "the replica had stopped already");
-            }
+            self.stop(group).await;
             tracing::warn!(%group, %replica, "a recovery has set a replica aside");
         }
         Ok(())
+    }
+
+    /// Stops a replica that differs from a majority for good, and marks it for replacement. Does
+    /// nothing if this node does not have it.
+    ///
+    /// # Errors
+    /// I/O errors. The replica is then stopped only until the node restarts, and is not saved.
+    pub(crate) async fn stop_diverged(&self, group: GroupId, replica: ReplicaId) -> Result<()> {
+        let _guard = self.lifecycle_lock.lock().await;
+        if self.local_replica_id(group) != Some(replica) || self.has_diverged(group, replica) {
+            return Ok(());
+        }
+        self.mark_broken(group, replica, DIVERGED.into());
+        self.stop(group).await;
+        self.metrics().diverged.inc();
+        let add = |record: &mut RecoveryRecord| record.diverged.extend([(group, replica)]);
+        self.update_recovery(add).await
+    }
+
+    fn has_diverged(&self, group: GroupId, replica: ReplicaId) -> bool {
+        self.recovery.read().diverged.get(&group) == Some(&replica)
+    }
+
+    /// Returns the groups in which a replica of this node has ever differed from a majority.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn diverged_groups(&self) -> Vec<GroupId> {
+        self.recovery.read().diverged.keys().copied().collect()
+    }
+
+    /// The caller holds the lifecycle lock.
+    async fn stop(&self, group: GroupId) {
+        let Some(running) = self.take_running(group) else {
+            return;
+        };
+        if let Err(error) = running.raft().shutdown().await {
+            tracing::debug!(%group, %error, "the replica had stopped already");
+        }
+        running.machine().wake_readers();
     }
 
     /// The caller holds the lifecycle lock.
@@ -174,12 +216,17 @@ impl Replicas {
             return Ok(());
         };
         let is_initialized = record.applied != ReplicaApplyState::default();
-        if !is_initialized || !self.is_set_aside(group, record.replica) {
+        let name = if self.has_diverged(group, record.replica) {
+            // One name, so that a fault that recurs cannot fill the disk.
+            format!("group-{group}-diverged")
+        } else if is_initialized && self.is_set_aside(group, record.replica) {
+            format!("group-{group}-replica-{}", record.replica)
+        } else {
             return Ok(());
-        }
+        };
         let disk = &self.env.disk;
         let dir = self.local.data.join(SET_ASIDE_DIR);
-        let path = dir.join(format!("group-{group}-replica-{}", record.replica));
+        let path = dir.join(name);
         let failed = |e: std::io::Error| Error::io("create", &path, &e);
         disk.create_dir(&dir).await.map_err(failed)?;
         if disk.exists(&path).await.map_err(failed)? {

@@ -164,7 +164,9 @@ fn apply_shard(
             CommittedPayload::Command(command) => {
                 Box::new(dfs_shard::apply_bytes(batch, command)?) as Reply
             }
-            CommittedPayload::Blank | CommittedPayload::Members(_) => Box::new(()) as Reply,
+            CommittedPayload::Blank
+            | CommittedPayload::HashMarker
+            | CommittedPayload::Members(_) => Box::new(()) as Reply,
         });
     }
     Ok(replies)
@@ -183,7 +185,9 @@ fn apply_root(
                 staged.write(changes);
                 Box::new(reply) as Reply
             }
-            CommittedPayload::Blank | CommittedPayload::Members(_) => Box::new(()) as Reply,
+            CommittedPayload::Blank
+            | CommittedPayload::HashMarker
+            | CommittedPayload::Members(_) => Box::new(()) as Reply,
         });
     }
     Ok((staged.finish(), replies))

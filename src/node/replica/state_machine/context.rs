@@ -2,6 +2,7 @@
 
 use crate::replica::metrics::ReplicaMetrics;
 use crate::replica::prefixes::PrefixTable;
+use crate::replica::state_machine::marked::MarkedViews;
 use crate::replica::state_machine::spool::SPOOL_DIR;
 use crate::replica::state_machine::suspects::SuspectGroups;
 use dfs_core::types::{GroupId, NodeId};
@@ -36,6 +37,7 @@ pub struct MachineContext {
     /// Notified when the store has a replica that is still to be started, as after a split.
     pub replica_added: Notify,
     pub metrics: ReplicaMetrics,
+    pub(super) marked: MarkedViews,
 }
 
 impl MachineContext {
@@ -59,6 +61,7 @@ impl MachineContext {
             prefixes: RwLock::default(),
             replica_added: Notify::new(),
             metrics: ReplicaMetrics::default(),
+            marked: MarkedViews::default(),
         })
     }
 }

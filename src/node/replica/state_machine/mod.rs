@@ -5,6 +5,7 @@
 //! - `context`: what the state machines of a node share.
 //! - `apply`: applies one batch of entries; `watchers`: wakes the watches that it concerns.
 //! - `speculation`: lets a leader begin that before the commit.
+//! - `marked`: keeps the state at a hash marker, for the consistency check.
 //! - `snapshot`, `spool`: Raft snapshots and their files.
 //! - `stuck`: waits for repair when an entry needs a corrupt record.
 //! - `suspects`: the groups in whose records a read found corruption.
@@ -12,7 +13,8 @@
 pub(crate) mod apply;
 mod context;
 mod convert;
-pub(super) mod snapshot;
+mod marked;
+pub(crate) mod snapshot;
 mod speculation;
 pub(crate) mod spool;
 mod stuck;
@@ -24,6 +26,7 @@ pub use context::MachineContext;
 use crate::replica::metrics::ReplicaMetrics;
 use crate::replica::state_machine::apply::{StagedEntries, stage_entries};
 use crate::replica::state_machine::convert::{applied_mark, staged_keyspace};
+use crate::replica::state_machine::marked::MARKED_VIEW_LIFE;
 use crate::replica::state_machine::speculation::Speculation;
 use crate::storage::GroupView;
 use bytes::Bytes;
@@ -31,8 +34,8 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, Inode, LogIndex, ReplicaId, ShardIndex, ShardTime};
 use dfs_env::wait_until;
 use dfs_raft::{
-    AppliedMark, BuiltRaftSnapshot, Committed, ReceivedRaftSnapshot, Responder, StagedRaftSnapshot,
-    StateMachine,
+    AppliedMark, BuiltRaftSnapshot, Committed, CommittedPayload, ReceivedRaftSnapshot, Responder,
+    StagedRaftSnapshot, StateMachine,
 };
 use dfs_store::meta::{MetaStore, ReadView, ReplicaApplyState, ReplicaRecord};
 use futures::future::BoxFuture;
@@ -222,6 +225,32 @@ impl GroupStateMachine {
         Ok((record.applied, view))
     }
 
+    /// Returns the records as of this entry, if it is the last one or a recent marker. A marker's view
+    /// is returned only once.
+    ///
+    /// # Errors
+    /// `redirect` if the replica was removed.
+    pub(crate) fn view_at(&self, index: LogIndex) -> Result<Option<ReadView>> {
+        let (applied, view) = self.state()?;
+        let marked = self.context.marked.take((self.group, self.replica, index));
+        Ok(marked.or((applied.position.index == index).then_some(view)))
+    }
+
+    /// Keeps the present records for [`Self::view_at`], as those of the marker that is applied next.
+    fn keep_marked_view(&self, index: LogIndex) {
+        let Ok((_, view)) = self.state() else {
+            return;
+        };
+        let marker = (self.group, self.replica, index);
+        self.context.marked.insert(marker, view);
+        let context = self.context.clone();
+        let expiry = Box::pin(async move {
+            tokio::time::sleep(MARKED_VIEW_LIFE).await;
+            context.marked.take(marker);
+        });
+        self.context.raft_env.spawn.spawn("marked view", expiry);
+    }
+
     /// Returns the applied index.
     ///
     /// # Errors
@@ -316,10 +345,17 @@ impl GroupStateMachine {
         let is_routine = self.group != GroupId::ROOT && !self.is_stuck();
         let respond_at_once = respond.clone();
         let began = self.now();
+        let is_marker = |entry: &Committed| matches!(entry.payload, CommittedPayload::HashMarker);
+        if is_marker(&entries[from]) {
+            self.keep_marked_view(entries[from].position.index);
+        }
+        // Each marker starts a batch, because the states within one are never published.
+        let later = entries[from + 1..].iter();
+        let end = from + 1 + later.take_while(|it| !is_marker(it)).count();
         let staged = self.speculation.take(&before, &entries[from].payload).await;
         let is_small = staged.as_ref().is_some_and(StagedEntries::is_small);
         let work = move || {
-            let entries = &entries[from..];
+            let entries = &entries[from..end];
             let payloads = || Vec::from_iter(entries.iter().map(|entry| &entry.payload));
             let staged = staged.map_or_else(|| stage_entries(&context, &before, &payloads()), Ok);
             let applied = staged?.publish(&context.store, before, entries);

@@ -57,6 +57,16 @@ fn register_activity(registry: &mut Registry, metrics: &ReplicaMetrics) {
             "Raft snapshots received and installed",
             &metrics.snapshots_installed,
         ),
+        (
+            "dfs_raft_consistency_checks",
+            "Comparisons of a group's replicas that this node has led to a result",
+            &metrics.comparisons,
+        ),
+        (
+            "dfs_raft_replicas_diverged",
+            "Replicas of this node that were stopped because they differed from a majority",
+            &metrics.diverged,
+        ),
     ];
     for (name, help, counter) in counters {
         registry.counter(name, help, counter.get());

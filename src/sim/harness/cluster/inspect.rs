@@ -23,6 +23,15 @@ impl SimCluster {
         }
     }
 
+    /// Returns `SimNode::diverged_groups` of all nodes that are serving.
+    pub fn diverged_groups(&self) -> Vec<GroupId> {
+        let of = |node: &NodeHost| match &*node.state.lock() {
+            ProcessState::Serving(node) => node.diverged_groups(),
+            _ => Vec::new(),
+        };
+        self.nodes.iter().flat_map(of).collect()
+    }
+
     /// Returns `SimNode::parent_links` of all nodes that are serving.
     pub fn parent_links(&self) -> Result<Vec<(GroupId, ParentLink)>> {
         let mut links = Vec::new();

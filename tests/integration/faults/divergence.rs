@@ -1,0 +1,146 @@
+//! Tests of replicas whose records differ, although every checksum is valid.
+
+use crate::support::cluster::Cluster;
+use crate::support::until;
+use dfs_env::kv::{LmdbEngine, META_MAP_BYTES};
+use dfs_env::{KvEngine, KvOp};
+use dfs_store::record::with_checksum;
+use std::time::Duration;
+
+const WITHIN: Duration = Duration::from_secs(60);
+const CONTENT: &str = "the content of an inline file, which is stored in a record: 0";
+
+fn with_file() -> Cluster {
+    let cluster = Cluster::start(3);
+    cluster.write("file", CONTENT.as_bytes());
+    cluster.dfs(&["put", "file", "/file"]).ok();
+    // The two shards share a keyspace, but a rebuilt replica has its own.
+    cluster.dfs(&["mkdir", "/shard"]).ok();
+    cluster.dfs(&["shard", "split", "/shard"]).ok();
+    cluster.until_health("green", WITHIN);
+    cluster.dfs(&["fsck"]).ok();
+    cluster
+}
+
+/// Stops a node, and gives the file another last byte in its database.
+fn change_file(cluster: &mut Cluster, node: usize, last: u8) {
+    cluster.stop(node);
+    let files = cluster.members[node].files("meta");
+    let engine = LmdbEngine::open(files[0].parent().unwrap(), META_MAP_BYTES).unwrap();
+    let mut changes = Vec::new();
+    let mut visit = |key: &[u8], stored: &[u8]| {
+        let mut value = stored[..stored.len().saturating_sub(8)].to_vec();
+        let mut windows = value.windows(CONTENT.len());
+        if let Some(at) = windows.position(|it| it == CONTENT.as_bytes()) {
+            value[at + CONTENT.len() - 1] = last;
+            let stored = with_checksum(&key[4..], &value);
+            changes.push(KvOp::Put(key.to_vec().into(), stored));
+        }
+        true
+    };
+    let read = engine.begin_read().unwrap();
+    read.scan(&[0], None, &mut visit).unwrap();
+    drop(read);
+    assert_eq!(changes.len(), 1);
+    engine.commit(changes).unwrap();
+}
+
+fn has_check(cluster: &Cluster, code: &str) -> bool {
+    let status = cluster.status();
+    let mut checks = status["checks"].as_array().unwrap().iter();
+    checks.any(|it| it["code"] == code)
+}
+
+fn saved_replicas(cluster: &Cluster, node: usize) -> usize {
+    let files = cluster.members[node].files("");
+    let is_saved = |file: &&std::path::PathBuf| file.ends_with("set-aside/group-1-diverged");
+    files.iter().filter(is_saved).count()
+}
+
+/// Makes a node the leader of the shard of `/`.
+fn lead_with(cluster: &Cluster, node: usize) {
+    let id = cluster.members[node].id.to_string();
+    until(WITHIN, "the node leads", || {
+        cluster.dfs(&["shard", "transfer", "1", "--to", &id]);
+        cluster.leader(1) == node
+    });
+}
+
+#[track_caller]
+fn assert_rebuilt(cluster: &Cluster, node: usize) {
+    until(WITHIN, "the replica is saved", || {
+        saved_replicas(cluster, node) == 1
+    });
+    until(WITHIN, "fsck finds nothing", || {
+        cluster.dfs(&["fsck"]).status == 0
+    });
+    until(WITHIN, "the event is logged", || {
+        cluster.dfs(&["events"]).stdout.contains("set-aside")
+    });
+    lead_with(cluster, node);
+    assert_eq!(cluster.dfs(&["cat", "/file"]).ok(), CONTENT);
+    assert_eq!(
+        (0..3).map(|it| saved_replicas(cluster, it)).sum::<usize>(),
+        1
+    );
+}
+
+#[test]
+fn a_leader_that_differs_from_a_majority_is_saved_and_rebuilt() {
+    let mut cluster = with_file();
+    change_file(&mut cluster, 1, b'1');
+    cluster.run(1);
+    cluster.until_health("green", WITHIN);
+    lead_with(&cluster, 1);
+    // The client finds that the content does not match the file's hash.
+    cluster.dfs(&["cat", "/file"]).fails(8);
+    let found = cluster.dfs(&["fsck"]);
+    let expected = "differ from those of a majority";
+    assert!(found.stdout.contains(expected), "{}", found.stdout);
+    assert_rebuilt(&cluster, 1);
+}
+
+#[test]
+fn without_a_majority_the_cluster_is_red_and_no_replica_is_erased() {
+    let mut cluster = with_file();
+    change_file(&mut cluster, 1, b'1');
+    cluster.run(1);
+    cluster.until_health("green", WITHIN);
+    cluster.stop(2);
+    until(WITHIN, "the difference is reported", || {
+        cluster.dfs(&["fsck"]);
+        has_check(&cluster, "replicas_differ")
+    });
+    assert_eq!(cluster.status()["health"], "red");
+    assert!((0..3).all(|node| saved_replicas(&cluster, node) == 0));
+    // The third voter decides.
+    cluster.run(2);
+    until(WITHIN, "the replica is stopped", || {
+        cluster.dfs(&["fsck"]);
+        has_check(&cluster, "replica_diverged")
+    });
+    assert_rebuilt(&cluster, 1);
+    assert!(!has_check(&cluster, "replicas_differ"));
+}
+
+mod slow {
+    use super::*;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    /// No `dfs fsck` runs, and the shard is busy, so its replicas are compared at a hash marker.
+    #[test]
+    fn a_busy_shard_finds_its_diverged_follower_by_itself() {
+        let mut cluster = with_file();
+        let node = (cluster.leader(1) + 1) % 3;
+        change_file(&mut cluster, node, b'1');
+        cluster.run(node);
+        let made = AtomicU64::new(0);
+        until(3 * WITHIN, "the replica is saved", || {
+            let path = format!("/{}", made.fetch_add(1, Ordering::Relaxed));
+            cluster.dfs(&["mkdir", &path]).ok();
+            saved_replicas(&cluster, node) == 1
+        });
+        assert_rebuilt(&cluster, node);
+        cluster.until_health("green", 2 * WITHIN);
+    }
+}
