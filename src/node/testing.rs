@@ -11,7 +11,6 @@ use crate::boot::tasks;
 use crate::node::Node;
 use crate::placement::component::SplitThresholds;
 use crate::replica::manager::RunningReplica;
-use crate::replica::state_machine::snapshot::shard_tree;
 use crate::work_limits::WorkLimits;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
@@ -32,8 +31,8 @@ use dfs_shard::schema::keys;
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::state::subtree::StoredTreeIter;
 use dfs_store::chunks::{ChunkOptions, DiskAccess, DiskOwner, DiskPlan};
-use dfs_store::meta::snapshot::StateHasher;
 use dfs_store::meta::{FlushOptions, ReadView, TREE_TABLES};
+use dfs_store::record::record_hash;
 use dfs_store::wal::WalOptions;
 use dfs_store::{KeyspaceRead, VisitRecord};
 use parking_lot::Mutex;
@@ -401,16 +400,29 @@ impl SimNode {
     /// Returns each group's applied index and a hash of all its records. Replicas with the same
     /// applied index must have the same hash.
     pub fn states(&self) -> Result<Vec<(GroupId, u64, u64)>> {
-        let state = |(group, running): (GroupId, RunningReplica)| {
-            let (applied, view) = running.machine().state()?;
-            let mut hasher = StateHasher::new(view, shard_tree());
-            loop {
-                if let Some(hash) = hasher.step()? {
-                    return Ok((group, applied.position.index.0, hash));
-                }
-            }
+        let mut states = Vec::new();
+        for (group, running) in self.node.replicas.all() {
+            let view = match running {
+                RunningReplica::Root(root) => root.machine.state()?.1,
+                RunningReplica::Shard(shard) => shard.machine.state()?.1,
+            };
+            states.push((group, view));
+        }
+        let state = |(group, view): (GroupId, ReadView)| {
+            // Use an order-independent sum: the scan order differs if the keyspace is shared with
+            // other shards.
+            let mut sum = 0u64;
+            let mut add = |key: &[u8], value: &[u8]| {
+                sum = sum.wrapping_add(record_hash(key, value));
+                Ok(true)
+            };
+            scan_own_records(&view, &mut add)?;
+            let (now, _) = (self.node.storage.meta_store().replica(group))
+                .ok_or_else(|| Error::failed(format!("no replica of group {group}")))?;
+            let index = now.applied.position.index.0;
+            Ok((group, index, sum))
         };
-        self.node.replicas.all().into_iter().map(state).collect()
+        states.into_iter().map(state).collect()
     }
 
     /// Returns the groups in which a replica of this node has ever differed from a majority.

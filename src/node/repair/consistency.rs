@@ -5,8 +5,8 @@
 //! In a busy group, the position is that of a hash marker, at which each replica keeps a read view.
 //! An idle group is compared as it is, and stays quiesced.
 //!
-//! 1. A replica is stopped only if a majority of all voters agree on another hash. They are a quorum
-//!    without it. The group then replaces it like any broken replica: one at a time, under a new id.
+//! 1. A replica is stopped only if a majority of all voters agree on another hash, and the group has
+//!    a quorum without it. It is then replaced like any broken replica: one at a time, under a new id.
 //! 2. Without such a majority nothing is erased, and the leader's node reports the group.
 //! 3. No read view outlives [`HASH_TIME_MAX`], because LMDB reuses no freed pages meanwhile.
 
@@ -22,6 +22,7 @@ use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_env::worker::{Errors, Worker};
 use dfs_proto::call;
+use dfs_raft::RaftGroup;
 use dfs_store::meta::snapshot::StateHasher;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -39,6 +40,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 const HASH_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long a replica may take to reach the position.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a leader looks for a quorum without the replicas that differ.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const QUORUM_CHECKS_MAX: u32 = 50;
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A stopped replica is reported for this long, so that the event log has it even if its
 /// replacement takes only a moment.
@@ -59,6 +63,7 @@ impl ConsistencyWorker {
     fn schedule(&mut self, repair: &Repair, now: Duration) {
         for group in repair.replicas.due(&mut self.visits) {
             let raft = repair.replicas.raft(group);
+            let raft = raft.filter(|it| it.members().voters.len() > 1);
             if raft.is_none() {
                 repair.consistency.disagreements.lock().remove(&group);
             }
@@ -67,8 +72,7 @@ impl ConsistencyWorker {
                 self.due_at.remove(&group);
                 continue;
             };
-            let has_changed = self.equal_at.get(&group) != Some(&LogIndex(status.applied));
-            if has_changed && status.voters.len() > 1 {
+            if self.equal_at.get(&group) != Some(&LogIndex(status.applied)) {
                 self.due_at.entry(group).or_insert(now + COMPARE_AFTER);
             }
         }
@@ -129,6 +133,7 @@ impl Repair {
             return Ok((index, verdict));
         };
         let is_diverged = |replica| diverged.iter().any(|(it, _)| *it == replica);
+        self.ensure_quorum_without(&raft, diverged).await?;
         if is_diverged(raft.status().replica)
             && let Err(error) = raft
                 .step_down_to(|it| !is_diverged(it), LEADER_TRANSFER_TIMEOUT)
@@ -150,6 +155,35 @@ impl Repair {
         });
         join_all(stops).await.into_iter().collect::<Result<()>>()?;
         Ok((index, verdict))
+    }
+
+    /// Fails unless the other voters are a quorum now (rule 1). A hash may be a minute old.
+    async fn ensure_quorum_without(&self, raft: &RaftGroup, diverged: &[Voter]) -> Result<()> {
+        // A quiesced leader takes every replica for responsive. Its heartbeats need a moment.
+        raft.wake();
+        for _ in 0..QUORUM_CHECKS_MAX {
+            tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
+            if self.has_quorum_without(raft, diverged) {
+                return Ok(());
+            }
+        }
+        let group = raft.status().group;
+        let why = format!("group {group} needs a replica that differs for its quorum");
+        Err(Error::new(Code::Busy, why))
+    }
+
+    fn has_quorum_without(&self, raft: &RaftGroup, diverged: &[Voter]) -> bool {
+        let status = raft.status();
+        let group = status.group;
+        let responsive = raft.responsive_replicas();
+        let broken = self.cluster.broken_replicas(group);
+        let online = self.cluster.online_nodes();
+        let remaining = status.voters.iter().filter(|voter @ (replica, node)| {
+            let is_usable = !broken.contains(replica) && !self.replicas.is_broken(group, *replica);
+            let is_up = responsive.contains(replica) && online.contains(node);
+            is_usable && is_up && !diverged.contains(voter)
+        });
+        2 * remaining.count() > status.voters.len()
     }
 
     /// Describes the differences between the voters of a group that this node leads, and has the
@@ -261,7 +295,7 @@ impl Repair {
         let permit = self.consistency.hash_permits.try_acquire();
         let _permit = permit.map_err(|_| busy("its node is hashing other replicas"))?;
         let opened = self.env.clock.now();
-        let mut hasher = StateHasher::new(view, shard_tree());
+        let mut hasher = StateHasher::new(view, (group != GroupId::ROOT).then(shard_tree));
         loop {
             let began = self.env.clock.now();
             if began >= opened + HASH_TIME_MAX {

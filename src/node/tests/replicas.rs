@@ -3,10 +3,11 @@
 use crate::replica::lifecycle::new_shard::SplitReplicaWorker;
 use crate::tests::{TestProcess, run};
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
+use dfs_core::types::{GroupId, Inode, LogIndex, NodeId, ReplicaId};
 use dfs_env::sim::{Fault, FaultError, OpKind, SimDisk};
 use dfs_env::worker::Runner;
 use dfs_proto::{GroupLocation, LocationCursor, LocationDelta, NodeInfo, PeerRequest};
+use dfs_shard::schema::keys;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -98,6 +99,31 @@ fn the_state_at_a_marker_is_hashed_after_later_entries_but_not_for_ever() {
         let marker = shard.raft.propose_hash_marker().await.unwrap();
         change_after(60).await;
         assert_eq!(hash_at(marker).await.unwrap_err().code, Code::Busy);
+        process.stop();
+    });
+}
+
+/// The removal of a divided directory's shard leaves its layout in the parent's keyspace.
+#[test]
+fn a_row_that_nothing_leads_to_does_not_count_in_the_hash() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(49)).await.unwrap();
+        let store = process.node.storage.meta_store();
+        let (record, _) = store.replica(GROUP).unwrap();
+        let index = record.applied.position.index;
+        let hash_with = async |table| {
+            let row = (keys::rows_of(table, Inode(999)), Some("row".into()));
+            let applied = record.applied.clone();
+            (store.publish((GROUP, record.replica), applied, vec![row])).unwrap();
+            let repair = &process.node.repair;
+            repair
+                .hash_state_for_peer(GROUP, record.replica, index)
+                .await
+                .unwrap()
+        };
+        let before = hash_with(keys::PINS).await;
+        assert_eq!(hash_with(keys::LAYOUTS).await, before);
+        assert_ne!(hash_with(keys::LOCKS).await, before);
         process.stop();
     });
 }

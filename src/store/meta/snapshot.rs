@@ -69,11 +69,12 @@ enum RecordSource {
     Tree(SubtreeIterator),
 }
 
-/// Returns the sources of all records of a view, as a stack: the last one is read first.
-fn sources(view: &ReadView, tree: SubtreeIterator) -> Vec<RecordSource> {
-    if view.is_exclusive() {
+/// Returns the sources of all records of a view, as a stack: the last one is read first. Without
+/// `tree`, the tree tables are scanned like the others.
+fn sources(tree: Option<SubtreeIterator>) -> Vec<RecordSource> {
+    let Some(tree) = tree else {
         return vec![RecordSource::Scan(Vec::new(), None)];
-    }
+    };
     vec![
         RecordSource::Scan(vec![TREE_TABLES.end], None),
         RecordSource::Tree(tree),
@@ -132,7 +133,7 @@ pub async fn build_shared(
         .await
         .map_err(io("write"))?;
 
-    let mut left = sources(&view, tree);
+    let mut left = sources((!view.is_exclusive()).then_some(tree));
     let mut view = view;
     loop {
         let (returned_view, rest, frame) = env
@@ -248,8 +249,7 @@ fn next_frame(view: &ReadView, left: &mut Vec<RecordSource>) -> Result<Frame> {
     Ok(frame)
 }
 
-/// Hashes the records that a Raft snapshot of a view would have, in steps of one frame. The hash is
-/// a sum, because their order depends on whether the replica shares its keyspace.
+/// Hashes the records of a view, in steps of one frame. The hash is the sum of the records' hashes.
 pub struct StateHasher {
     view: ReadView,
     left: Vec<RecordSource>,
@@ -257,9 +257,10 @@ pub struct StateHasher {
 }
 
 impl StateHasher {
-    /// `tree` is called only if the view shares its keyspace.
-    pub fn new(view: ReadView, tree: SubtreeIterator) -> StateHasher {
-        let left = sources(&view, tree);
+    /// A shard needs `tree` even if it has its keyspace to itself: one that it has once shared may
+    /// hold rows which nothing leads to, and which its other replicas lack.
+    pub fn new(view: ReadView, tree: Option<SubtreeIterator>) -> StateHasher {
+        let left = sources(tree);
         StateHasher { view, left, sum: 0 }
     }
 

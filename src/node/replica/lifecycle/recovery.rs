@@ -18,10 +18,11 @@ use dfs_core::types::{GroupId, ReplicaId};
 use dfs_env::OpenMode;
 use dfs_raft::{SoleVoter, bootstrap_members, force_sole_voter};
 use dfs_store::RecordChange;
-use dfs_store::meta::ReplicaApplyState;
 use dfs_store::meta::snapshot::{self, RaftSnapshotMeta};
+use dfs_store::meta::{ReadView, ReplicaApplyState};
 use dfs_store::recovery_file::{self, Ban, RecoveryRecord};
 use serde::{Deserialize, Serialize};
+use std::path::Path;
 use std::sync::Arc;
 
 /// Directory for the snapshots of rule 3, relative to the data directory.
@@ -216,34 +217,51 @@ impl Replicas {
             return Ok(());
         };
         let is_initialized = record.applied != ReplicaApplyState::default();
-        let name = if self.has_diverged(group, record.replica) {
-            // One name, so that a fault that recurs cannot fill the disk.
-            format!("group-{group}-diverged")
-        } else if is_initialized && self.is_set_aside(group, record.replica) {
-            format!("group-{group}-replica-{}", record.replica)
-        } else {
-            return Ok(());
-        };
-        let disk = &self.env.disk;
         let dir = self.local.data.join(SET_ASIDE_DIR);
-        let path = dir.join(name);
-        let failed = |e: std::io::Error| Error::io("create", &path, &e);
-        disk.create_dir(&dir).await.map_err(failed)?;
-        if disk.exists(&path).await.map_err(failed)? {
-            disk.remove(&path).await.map_err(failed)?;
-        }
+        let replica = record.replica;
         let applied = record.applied;
         let meta = RaftSnapshotMeta { group, applied };
-        match snapshot::build_shared(&self.env, view, shard_tree(), &meta, &path).await {
+        if self.has_diverged(group, replica) {
+            // One name, so that a fault that recurs cannot fill the disk.
+            let path = dir.join(format!("group-{group}-diverged"));
+            let saved = self.save(view, &meta, &dir, &path).await;
+            if !saved.as_ref().is_err_and(|it| it.code == Code::NoSpace) {
+                return saved;
+            }
+            // A majority has the right records, and the group waits for this replica's successor.
+            tracing::warn!(%group, "no space to save a replica that differed from a majority");
+            let _ = self.env.disk.remove(&path).await;
+        } else if is_initialized && self.is_set_aside(group, replica) {
+            let path = dir.join(format!("group-{group}-replica-{replica}"));
+            self.save(view, &meta, &dir, &path).await?;
+        }
+        Ok(())
+    }
+
+    async fn save(
+        &self,
+        view: ReadView,
+        meta: &RaftSnapshotMeta,
+        dir: &Path,
+        path: &Path,
+    ) -> Result<()> {
+        let disk = &self.env.disk;
+        let group = meta.group;
+        let failed = |e: std::io::Error| Error::io("create", path, &e);
+        disk.create_dir(dir).await.map_err(failed)?;
+        if disk.exists(path).await.map_err(failed)? {
+            disk.remove(path).await.map_err(failed)?;
+        }
+        match snapshot::build_shared(&self.env, view, shard_tree(), meta, path).await {
             Ok(_) => tracing::info!(path = %path.display(), "saved a replica that was set aside"),
             Err(error) if error.code == Code::Corrupt => {
                 tracing::warn!(%group, %error, "a replica that was set aside is saved only in part");
-                let file = disk.open(&path, OpenMode::Write).await.map_err(failed)?;
+                let file = disk.open(path, OpenMode::Write).await.map_err(failed)?;
                 file.sync().await.map_err(failed)?;
             }
             Err(error) => return Err(error),
         }
-        disk.sync_dir(&dir).await.map_err(failed)?;
+        disk.sync_dir(dir).await.map_err(failed)?;
         disk.sync_dir(&self.local.data).await.map_err(failed)
     }
 }
