@@ -62,6 +62,7 @@ pub(super) async fn confirm(
 }
 
 async fn confirm_file(core: &Core, id: FragmentId, location: Location) -> Result<Option<u64>> {
+    let since = core.quarantine.generation();
     let corruption = match core.large.check_footer(id).await {
         Ok(stored) => {
             if stored != location.encoding() {
@@ -78,7 +79,7 @@ async fn confirm_file(core: &Core, id: FragmentId, location: Location) -> Result
     };
     // The chunk may have been removed since the lookup.
     if core.index.get(id).await? == Some(location) {
-        core.report_corruption(id, corruption);
+        core.report_corruption(id, since, corruption);
     }
     Ok(None)
 }

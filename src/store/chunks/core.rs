@@ -14,7 +14,7 @@ use crate::chunks::options::ChunkOptions;
 use crate::chunks::pack::files::{ActivePack, Packs};
 use crate::chunks::pack::ops::{Op, Put};
 use crate::chunks::pack::record::{self, VerifiedRecord};
-use crate::chunks::quarantine::Quarantine;
+use crate::chunks::quarantine::{Generation, Quarantine};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::FragmentId;
@@ -65,7 +65,7 @@ pub(super) struct Core {
 /// A fragment opened for reading: all of its verified bytes, or one with an outboard.
 pub(super) enum ChunkHandle {
     Small(VerifiedRecord, Encoding),
-    Large(Arc<LargeChunk>, PlannedReads),
+    Large(Arc<LargeChunk>, PlannedReads, Generation),
 }
 
 impl ChunkHandle {
@@ -73,14 +73,14 @@ impl ChunkHandle {
     pub fn len(&self) -> u64 {
         match self {
             ChunkHandle::Small(record, _) => record.fragment.len() as u64,
-            ChunkHandle::Large(chunk, _) => chunk.data.footer.fragment_len(),
+            ChunkHandle::Large(chunk, ..) => chunk.data.footer.fragment_len(),
         }
     }
 
     pub fn encoding(&self) -> Encoding {
         match self {
             ChunkHandle::Small(_, encoding) => *encoding,
-            ChunkHandle::Large(chunk, _) => chunk.data.footer.encoding,
+            ChunkHandle::Large(chunk, ..) => chunk.data.footer.encoding,
         }
     }
 
@@ -88,7 +88,7 @@ impl ChunkHandle {
     pub fn slice_end(&self, offset: u64) -> u64 {
         match self {
             ChunkHandle::Small(..) => self.len(),
-            ChunkHandle::Large(chunk, _) => (offset + 1)
+            ChunkHandle::Large(chunk, ..) => (offset + 1)
                 .next_multiple_of(chunk.data.slice_bytes)
                 .min(self.len()),
         }
@@ -191,6 +191,7 @@ impl Core {
         is_check: bool,
     ) -> Result<ChunkHandle> {
         for _ in 0..MOVES_FOLLOWED_MAX {
+            let since = self.quarantine.generation();
             let location = if is_check {
                 self.index.get(id).await?
             } else {
@@ -200,21 +201,22 @@ impl Core {
                 return Err(Error::not_found(format!("chunk {id} is not on this node")));
             };
             let handle = if is_check {
-                self.check_at(id, location, plan).await
+                self.check_at(id, location, since, plan).await
             } else {
-                self.open_at(id, location, plan).await
+                self.open_at(id, location, since, plan).await
             };
             match handle {
                 Ok(handle) => return Ok(handle),
                 Err(ReadFailure::Other(error)) => return Err(error),
                 Err(ReadFailure::Corrupt(corruption)) => {
-                    return Err(self.report_corruption(id, corruption));
+                    return Err(self.report_corruption(id, since, corruption));
                 }
                 // The chunk was moved or removed since the lookup, or its file is lost.
                 Err(ReadFailure::Missing) => {
                     self.large.wait_for_directory(id).await;
                     if self.index.get(id).await? == Some(location) {
-                        return Err(self.report_corruption(id, self.missing_file(id, location)));
+                        let missing = self.missing_file(id, location);
+                        return Err(self.report_corruption(id, since, missing));
                     }
                 }
             }
@@ -229,11 +231,12 @@ impl Core {
         &self,
         id: FragmentId,
         location: Location,
+        since: Generation,
         plan: &ReadPlan,
     ) -> Result<ChunkHandle, ReadFailure> {
         let reads = self.io.reads(id, plan);
         if let Some(chunk) = self.large.open.get(id, location) {
-            return Ok(ChunkHandle::Large(chunk, reads));
+            return Ok(ChunkHandle::Large(chunk, reads, since));
         }
         let chunk = Arc::new(match location {
             Location::File { encoding } => self.large.open_chunk(id, encoding, &reads).await?,
@@ -247,17 +250,20 @@ impl Core {
             }
         });
         self.large.open.insert(id, location, chunk.clone());
-        // Compaction may have removed the pack and evicted its records meanwhile.
-        if (location.pack()).is_some_and(|pack| self.index.row(pack).is_none()) {
+        // Compaction may have removed the pack, or repair replaced the file, and evicted it meanwhile.
+        if (location.pack()).is_some_and(|pack| self.index.row(pack).is_none())
+            || self.quarantine.has_contained(&id, since)
+        {
             self.large.open.evict(id);
         }
-        Ok(ChunkHandle::Large(chunk, reads))
+        Ok(ChunkHandle::Large(chunk, reads, since))
     }
 
     async fn check_at(
         &self,
         id: FragmentId,
         location: Location,
+        since: Generation,
         plan: &ReadPlan,
     ) -> Result<ChunkHandle, ReadFailure> {
         let reason = "its outboard is corrupt, but its data is intact";
@@ -281,7 +287,7 @@ impl Core {
             let reindexed = self.large.reindex(&self.index, id).await;
             reindexed.map_err(ReadFailure::Other)?;
         }
-        Ok(ChunkHandle::Large(Arc::new(chunk), reads))
+        Ok(ChunkHandle::Large(Arc::new(chunk), reads, since))
     }
 
     /// Opens a record with an outboard. Its header proves that the offsets are those of this chunk.
@@ -324,10 +330,10 @@ impl Core {
                 Ok(record.fragment.slice(range))
             }
             _ if range.is_empty() => Ok(Bytes::new()),
-            ChunkHandle::Large(chunk, reads) => {
+            ChunkHandle::Large(chunk, reads, since) => {
                 chunk.read(reads, range).await.map_err(|corruption| {
                     self.large.open.evict(id);
-                    self.report_corruption(id, corruption)
+                    self.report_corruption(id, *since, corruption)
                 })
             }
         }
@@ -356,10 +362,15 @@ impl Core {
         Ok(decoded.map_err(|reason| packs.corruption(&header, reason))?)
     }
 
-    /// Quarantines the copy, logs the corruption once and returns the error for it.
-    pub fn report_corruption(&self, id: FragmentId, corruption: Corruption) -> Error {
-        let is_new = !self.quarantine.contains(&id);
-        self.quarantine.add(id);
+    /// Quarantines the copy that was looked up in generation `since`, unless repair has replaced it.
+    /// Logs the corruption once and returns the error for it.
+    pub fn report_corruption(
+        &self,
+        id: FragmentId,
+        since: Generation,
+        corruption: Corruption,
+    ) -> Error {
+        let is_new = self.quarantine.add_unless_replaced(id, since);
         let error = corruption.into_error(id);
         if is_new {
             tracing::error!(chunk = %id, %error, "a stored chunk is corrupt");

@@ -4,7 +4,7 @@
 use crate::scrub_checkpoint::ScrubPosition;
 use dfs_core::types::FragmentId;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 
@@ -13,6 +13,28 @@ pub(super) const QUARANTINED_MAX: usize = 65_536;
 /// Fragments in each of the two generations of [`Adoption::recent`]: far more than a disk takes between
 /// the write of a chunk and its commit.
 const RECENT_MAX: usize = 32_768;
+/// Releases that are remembered. A read that outlasts more of them may quarantine an intact copy,
+/// which repair then rewrites from itself.
+const RELEASES_MAX: usize = 4_096;
+
+/// The number of fragments that have left the quarantine. A read notes it before it looks up its copy.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Generation(u64);
+
+#[derive(Default)]
+struct Members {
+    ids: BTreeSet<FragmentId>,
+    generation: Generation,
+    /// The fragments that have left, the latest first.
+    released: VecDeque<FragmentId>,
+}
+
+impl Members {
+    fn was_released_since(&self, id: &FragmentId, since: Generation) -> bool {
+        let count = (self.generation.0 - since.0) as usize;
+        self.released.iter().take(count).any(|other| other == id)
+    }
+}
 
 /// The progress of the verification of an adopted disk, which is a scrub of it.
 #[derive(Default)]
@@ -37,7 +59,7 @@ impl Adoption {
 /// them as absent, so repair rewrites them, which ends their quarantine.
 #[derive(Default)]
 pub(super) struct Quarantine {
-    ids: Mutex<BTreeSet<FragmentId>>,
+    members: Mutex<Members>,
     overflowed: AtomicBool,
     /// `None` unless the store was opened with unverified chunks.
     adoption: Mutex<Option<Adoption>>,
@@ -48,11 +70,35 @@ pub(super) struct Quarantine {
 
 impl Quarantine {
     pub fn add(&self, id: FragmentId) {
-        let mut ids = self.ids.lock();
-        if ids.len() < QUARANTINED_MAX && ids.insert(id) {
+        self.insert(&mut self.members.lock(), id);
+    }
+
+    pub fn generation(&self) -> Generation {
+        self.members.lock().generation
+    }
+
+    /// Quarantines a fragment whose copy was looked up in generation `since`, unless that copy has been
+    /// replaced. Returns whether it is newly found to be corrupt.
+    pub fn add_unless_replaced(&self, id: FragmentId, since: Generation) -> bool {
+        let mut members = self.members.lock();
+        let is_new = !members.ids.contains(&id) && !members.was_released_since(&id, since);
+        if is_new {
+            self.insert(&mut members, id);
+        }
+        is_new
+    }
+
+    /// Returns whether the fragment was quarantined at any time from generation `since` on.
+    pub fn has_contained(&self, id: &FragmentId, since: Generation) -> bool {
+        let members = self.members.lock();
+        members.ids.contains(id) || members.was_released_since(id, since)
+    }
+
+    fn insert(&self, members: &mut Members, id: FragmentId) {
+        if members.ids.len() < QUARANTINED_MAX && members.ids.insert(id) {
             self.added.fetch_add(1, Ordering::Relaxed);
             self.changed.notify_one();
-        } else if !ids.contains(&id) {
+        } else if !members.ids.contains(&id) {
             self.overflowed.store(true, Ordering::Relaxed);
         }
     }
@@ -68,23 +114,27 @@ impl Quarantine {
     }
 
     pub fn contains(&self, id: &FragmentId) -> bool {
-        self.ids.lock().contains(id)
+        self.members.lock().ids.contains(id)
     }
 
     pub fn len(&self) -> u64 {
-        self.ids.lock().len() as u64
+        self.members.lock().ids.len() as u64
     }
 
-    /// Records that a fragment was written or removed.
+    /// Records that a fragment was written or removed. The index must already show that.
     pub fn remove(&self, id: &FragmentId) {
         self.record_verified(*id);
-        if self.ids.lock().remove(id) {
+        let mut members = self.members.lock();
+        if members.ids.remove(id) {
+            members.generation.0 += 1;
+            members.released.truncate(RELEASES_MAX - 1);
+            members.released.push_front(*id);
             self.changed.notify_one();
         }
     }
 
     pub fn all(&self) -> Vec<FragmentId> {
-        self.ids.lock().iter().copied().collect()
+        self.members.lock().ids.iter().copied().collect()
     }
 
     /// Returns whether a copy in this pack, or with `None` in a file, may be an adopted one that does not

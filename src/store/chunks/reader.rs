@@ -57,7 +57,7 @@ impl ChunkReader {
     pub fn trailer(&self) -> Option<FragmentTrailer> {
         match &self.handle {
             ChunkHandle::Small(record, _) => record.trailer.clone(),
-            ChunkHandle::Large(chunk, _) => chunk.verifier.trailer(),
+            ChunkHandle::Large(chunk, ..) => chunk.verifier.trailer(),
         }
     }
 
@@ -183,7 +183,7 @@ impl ChunkReader {
 
     fn stored_outboard(&self) -> Option<&Outboard> {
         match &self.handle {
-            ChunkHandle::Large(chunk, _) => Some(chunk.verifier.chunk_outboard()),
+            ChunkHandle::Large(chunk, ..) => Some(chunk.verifier.chunk_outboard()),
             ChunkHandle::Small(..) => None,
         }
     }
@@ -202,7 +202,7 @@ impl ChunkReader {
 
     async fn read_unverified(&self, range: Range<u64>) -> Option<Bytes> {
         match &self.handle {
-            ChunkHandle::Large(chunk, reads) if chunk.is_readable_as_stored() => {
+            ChunkHandle::Large(chunk, reads, _) if chunk.is_readable_as_stored() => {
                 chunk.data.read(reads, range).await.ok()
             }
             ChunkHandle::Large(..) | ChunkHandle::Small(..) => None,

@@ -269,9 +269,11 @@ impl Appender {
                     reply: None,
                 });
             }
-            self.core.quarantine.remove(&append.id);
         }
         index_batch.apply();
+        for header in headers {
+            self.core.quarantine.remove(&header.id);
+        }
         let replies = appends.into_iter().flat_map(|append| append.replies);
         respond(replies, written.map(|_| true));
         removals
@@ -365,6 +367,7 @@ impl Appender {
             if let (Ok(written), Some(row)) = (&done, index_batch.row(pack)) {
                 row.tombstones += written;
             }
+            let mut removed = Vec::new();
             for removal in &removals {
                 // A replaced record is already dead in the index, with or without its tombstone.
                 if done.is_ok() && removal.reply.is_some() {
@@ -373,10 +376,13 @@ impl Appender {
                     } = *removal;
                     let location = Location::Pack { address, encoding };
                     index_batch.set_location(removal.id, Some(location), None);
-                    self.core.quarantine.remove(&removal.id);
+                    removed.push(removal.id);
                 }
             }
             index_batch.apply();
+            removed
+                .iter()
+                .for_each(|id| self.core.quarantine.remove(id));
             let replies = removals.into_iter().filter_map(|removal| removal.reply);
             respond(replies, done.map(|_| true));
             self.core.compaction.notify_one();

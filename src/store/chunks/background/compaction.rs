@@ -172,11 +172,13 @@ async fn copy_live(
     while let Some(step) = scan.next().await {
         // A record with a corrupt header stays live, so the pack is kept.
         let Step::Record(header) = step else { continue };
+        let since = core.quarantine.generation();
         if core.index.get(header.id).await? == Some(header.location()) {
             match read_verified(core, &mut scan, header).await {
                 Ok(record) => live.push((header, record)),
                 Err(reason) => {
-                    core.report_corruption(header.id, core.packs.corruption(&header, reason));
+                    let corruption = core.packs.corruption(&header, reason);
+                    core.report_corruption(header.id, since, corruption);
                     return Ok(());
                 }
             }

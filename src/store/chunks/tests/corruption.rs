@@ -1,6 +1,8 @@
 //! Flips a bit or truncates at every offset. The store must never return wrong bytes or panic, must
 //! lose no unrelated chunk, and must accept a rewrite of each lost chunk.
 
+use crate::chunks::io::ReadPlan;
+use crate::chunks::options::ChunkOptions;
 use crate::chunks::tests::{Fixture, INDEX, dump, get, id_of, put, sample, small_options};
 use bytes::Bytes;
 use dfs_core::error::Code;
@@ -533,5 +535,34 @@ async fn quarantine_survives_a_restart() {
         assert_eq!(fixture.store.have(id).await.unwrap(), Some(len as u64));
         assert_eq!(fixture.store.quarantined_count(), 0);
         fixture.assert_healthy();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_of_a_replaced_copy_does_not_quarantine_the_new_one() {
+    let bytes = sample(1, 5_000);
+    for pack_chunk_bytes_max in [2_048, 5_500] {
+        let options = ChunkOptions {
+            pack_chunk_bytes_max,
+            ..small_options()
+        };
+        let fixture = Fixture::open(SimDisk::new(3), INDEX, options)
+            .await
+            .unwrap();
+        let id = fixture.put(&bytes).await.unwrap();
+        let disk = &fixture.handles.disk;
+        let (path, _) = disk.files().first().unwrap().clone();
+        let contents = disk.contents(&path).unwrap();
+        let start = contents.windows(64).position(|it| *it == bytes[..64]);
+        let reader = fixture.store.open_for(id, &ReadPlan::default()).await;
+        let reader = reader.unwrap();
+        assert!(disk.flip_bit(&path, start.unwrap() as u64 + 10, 0));
+        assert_eq!(reader.read(0..5_000).await.unwrap_err().code, Code::Corrupt);
+        assert_eq!(fixture.store.have(id).await.unwrap(), None);
+
+        fixture.put(&bytes).await.unwrap();
+        assert_eq!(reader.read(0..5_000).await.unwrap_err().code, Code::Corrupt);
+        assert_eq!(fixture.store.have(id).await.unwrap(), Some(5_000));
+        assert_eq!(get(&fixture.store, id).await.unwrap(), bytes);
     }
 }
