@@ -19,6 +19,12 @@ pub enum KvOp {
 /// Scan callback, called once per entry in key order. Returning `false` stops the scan.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
 
+/// Adds an operation to a commit. An error must be returned, and aborts the commit.
+pub type Emit<'a> = dyn FnMut(KvOp) -> Result<()> + 'a;
+
+/// Emits the operations of a commit.
+pub type Produce<'a> = dyn FnMut(&mut Emit<'_>) -> Result<()> + 'a;
+
 /// A read transaction: one consistent state. May move between threads.
 pub trait KvRead: Send {
     /// Returns the value of a key.
@@ -39,9 +45,20 @@ pub trait KvEngine: Send + Sync + 'static {
     fn commit(&self, ops: Vec<KvOp>) -> Result<()>;
     /// Like [`KvEngine::commit`], for more operations than should be in memory at once. They should
     /// be in key order, because an engine may write a page each time that it returns to it.
-    fn commit_iter(&self, ops: &mut dyn Iterator<Item = KvOp>) -> Result<()> {
-        self.commit(ops.collect())
+    ///
+    /// # Errors
+    /// Also that of `produce`, and `corrupt` for a value whose pages cannot be freed. Nothing was
+    /// changed then, and the engine stays usable.
+    fn commit_with(&self, produce: &mut Produce<'_>) -> Result<()> {
+        let mut ops = Vec::new();
+        produce(&mut |op| {
+            ops.push(op);
+            Ok(())
+        })?;
+        self.commit(ops)
     }
+    /// Makes the next open fail with `corrupt`, for this reason.
+    fn mark_corrupt(&self, _why: &str) {}
     /// Returns the bytes in use on disk.
     fn used_bytes(&self) -> Result<u64>;
     /// Returns the bytes on disk that hold no record any more.

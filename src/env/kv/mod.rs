@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod conformance;
 
-pub use crate::engine::{KEY_BYTES_MAX, KvEngine, KvOp, KvRead, Visit};
+pub use crate::engine::{Emit, KEY_BYTES_MAX, KvEngine, KvOp, KvRead, Produce, Visit};
 pub use crate::real::lmdb::{LmdbEngine, META_MAP_BYTES};
 #[cfg(any(test, feature = "testing"))]
 pub use crate::sim::engine::ModelEngine;

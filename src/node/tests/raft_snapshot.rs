@@ -116,6 +116,8 @@ fn keyspaces(stores: &Stores) -> (BTreeSet<u32>, bool) {
     let mut found = BTreeSet::new();
     let mut waiting = false;
     let mut visit = |key: &[u8], _: &[u8]| {
+        // The key of a block starts with its run.
+        let key = if key[..4] == [0; 4] { key } else { &key[4..] };
         let keyspace = u32::from_be_bytes(key[..4].try_into().unwrap());
         found.insert(keyspace);
         waiting |= keyspace == 0 && key[4] == 2;

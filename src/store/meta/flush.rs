@@ -1,20 +1,22 @@
 //! The memtable flush: freezes the memtable of all groups at one instant and writes it to the KV
-//! engine in one synced transaction.
+//! engine in one synced transaction. Also merges the sorted runs that flushes leave.
 
-use crate::meta::arena::Record;
-use crate::meta::memtable::{Memtable, SharedMemtable};
+use crate::meta::keys::NODE_KEYSPACE;
+use crate::meta::memtable::SharedMemtable;
 use crate::meta::replicas::{self, ReplicaRecord};
+use crate::meta::runs::{Manifest, MergeBacklog, RunWriter};
 use crate::meta::store::MetaStore;
 use crate::wal::Wal;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
-use dfs_env::{Env, KvOp};
+use dfs_env::kv::Emit;
+use dfs_env::{Env, KvOp, KvRead};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-/// Records that [`packed`] reorders together. Their pages fit into the processor's cache.
-const PACKING_BLOCK_RECORDS: usize = 2_048;
-/// LMDB splits pages with larger records by size, and two passes do not fill those better.
-const PACKED_RECORD_BYTES_MAX: usize = 200;
+/// A step of a merge ends once it has read and written this much. The database needs about twice that
+/// in free pages, and a flush waits for at most one step.
+const MERGE_STEP_BYTES: usize = 4 << 20;
 
 /// The size of one flush.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +28,7 @@ pub struct FlushStats {
 }
 
 /// A frozen memtable and the replica records as of the same instant (invariant 1).
+#[derive(Clone)]
 pub(super) struct FlushJob {
     pub memtable: Arc<SharedMemtable>,
     pub replicas: Vec<ReplicaRecord>,
@@ -36,7 +39,7 @@ impl MetaStore {
     /// serialized. Returns at once if there is nothing to flush.
     ///
     /// # Errors
-    /// `no_space` if the engine is full: nothing was changed, and the next flush retries the frozen
+    /// `no_space` if the engine is full, or `busy` if it has too many readers: nothing was changed, and the next flush retries the frozen
     /// memtable. Any other engine failure stops the process.
     pub async fn flush(&self, env: &Env, wal: &Wal) -> Result<FlushStats> {
         let _only = self.flush_lock.lock().await;
@@ -59,28 +62,80 @@ impl MetaStore {
             wal.wait_synced(replica.group, replica.applied.position.index)
                 .await;
         }
-        let engine = self.engine.clone();
-        let memtable = job.memtable.clone();
-        let records = job.replicas.clone();
-        let committed = env
-            .run_blocking(move || {
-                let memtable = memtable.read();
-                engine.commit_iter(&mut operations(&memtable, &records))?;
-                Ok::<_, Error>(FlushStats {
-                    records: memtable.len(),
-                    bytes: memtable.bytes(),
-                })
-            })
-            .await;
-        match committed {
-            Ok(stats) => {
-                for replica in &job.replicas {
-                    wal.uncache(replica.group, replica.applied.position.index);
-                }
-                self.finish_flush(job);
-                Ok(stats)
+        let frozen = job.clone();
+        let write = move |engine: &dyn KvRead, emit: &mut Emit<'_>| frozen.write(engine, emit);
+        let stats = self.change_runs(env, write).await?;
+        for replica in &job.replicas {
+            wal.uncache(replica.group, replica.applied.position.index);
+        }
+        self.finish_flush(job);
+        Ok(stats)
+    }
+
+    /// Runs one step of a merge of sorted runs, if one is due. Returns what is left to do. It does nothing
+    /// for a backlog below `least`.
+    ///
+    /// # Errors
+    /// As [`MetaStore::flush`]. The merge then waits for the next flush.
+    pub async fn merge_runs(&self, env: &Env, least: MergeBacklog) -> Result<MergeBacklog> {
+        if !self.may_merge.swap(false, Ordering::Relaxed)
+            || Manifest::load(&*self.engine.begin_read()?)?.backlog() < least
+        {
+            return Ok(MergeBacklog::Empty);
+        }
+        let step = |engine: &dyn KvRead, emit: &mut Emit<'_>| {
+            RunWriter::new(engine, emit)?.merge_step(MERGE_STEP_BYTES)
+        };
+        self.change_runs(env, step).await
+    }
+
+    /// Commits the operations that `change` derives from the newest state of the engine.
+    ///
+    /// # Errors
+    /// `no_space` or `busy`, without a change. Any other failure stops the process.
+    pub(super) async fn change_runs<T: Send + 'static>(
+        &self,
+        env: &Env,
+        change: impl Fn(&dyn KvRead, &mut Emit<'_>) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let changed = self.try_change_runs(env, change).await;
+        changed.map_err(|error| {
+            if error.code == Code::Corrupt {
+                self.engine.mark_corrupt(&error.message);
+                return self.fatal(error);
             }
-            Err(error) if error.code == Code::NoSpace => Err(error),
+            error
+        })
+    }
+
+    /// Like [`Self::change_runs`], for work that may stay undone. Also returns `corrupt`, unless the
+    /// engine has failed.
+    pub(super) async fn try_change_runs<T: Send + 'static>(
+        &self,
+        env: &Env,
+        change: impl Fn(&dyn KvRead, &mut Emit<'_>) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let engine = self.engine.clone();
+        let lock = self.runs_lock.clone();
+        let commit = move || {
+            let _only = lock.lock();
+            let before = engine.begin_read()?;
+            let mut result = None;
+            engine.commit_with(&mut |emit| {
+                result = Some(change(&*before, emit)?);
+                Ok(())
+            })?;
+            Ok::<_, Error>(result.expect("a commit has run its producer"))
+        };
+        match env.run_blocking(commit).await {
+            Ok(result) => {
+                self.may_merge.store(true, Ordering::Relaxed);
+                Ok(result)
+            }
+            Err(error) if matches!(error.code, Code::NoSpace | Code::Busy) => Err(error),
+            Err(error) if error.code == Code::Corrupt && self.engine.begin_read().is_ok() => {
+                Err(error)
+            }
             Err(error) => Err(self.fatal(error)),
         }
     }
@@ -128,71 +183,24 @@ impl MetaStore {
     }
 }
 
-/// Returns the engine operations that flush a frozen memtable.
-pub(super) fn operations(
-    memtable: &Memtable,
-    replicas: &[ReplicaRecord],
-) -> impl Iterator<Item = KvOp> {
-    let records = packed(memtable.newest()).map(|record| {
-        let key = Bytes::copy_from_slice(record.key);
-        match record.value {
-            Some(value) => KvOp::Put(key, Bytes::copy_from_slice(value)),
-            None => KvOp::Delete(key),
+impl FlushJob {
+    /// Emits the transaction of the flush.
+    pub(super) fn write(&self, engine: &dyn KvRead, emit: &mut Emit<'_>) -> Result<FlushStats> {
+        let memtable = self.memtable.read();
+        (self.replicas.iter().flat_map(replicas::put)).try_for_each(&mut *emit)?;
+        let mut records = memtable.newest().peekable();
+        let own_prefix = NODE_KEYSPACE.0.to_be_bytes();
+        while let Some(record) = records.next_if(|it| it.key.starts_with(&own_prefix)) {
+            let key = Bytes::copy_from_slice(record.key);
+            emit(match record.value {
+                Some(value) => KvOp::Put(key, Bytes::copy_from_slice(value)),
+                None => KvOp::Delete(key),
+            })?;
         }
-    });
-    replicas.iter().flat_map(replicas::put).chain(records)
-}
-
-/// Reorders sorted records so that they fill the pages of a B-tree.
-///
-/// Most new keys come in ascending runs. LMDB splits a page in the middle unless the new key is its
-/// last, so such a run leaves its pages half empty. Here, four of each seven records go first, and
-/// the others then fill those pages to 7/8.
-fn packed<'a>(mut sorted: impl Iterator<Item = Record<'a>>) -> impl Iterator<Item = Record<'a>> {
-    let blocks = std::iter::from_fn(move || {
-        let mut first = Vec::new();
-        let mut second = Vec::new();
-        for (index, record) in sorted.by_ref().take(PACKING_BLOCK_RECORDS).enumerate() {
-            let is_small = |value: &[u8]| record.key.len() + value.len() <= PACKED_RECORD_BYTES_MAX;
-            if index % 7 % 2 == 1 && record.value.is_some_and(is_small) {
-                second.push(record);
-            } else {
-                first.push(record);
-            }
-        }
-        (!first.is_empty()).then(|| first.into_iter().chain(second))
-    });
-    blocks.flatten()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_env::KvEngine;
-    use dfs_env::kv::LmdbEngine;
-
-    #[test]
-    fn ascending_keys_in_the_middle_of_the_tree_fill_their_pages() {
-        const RECORDS: u64 = 20_000;
-        const VALUE: [u8; 100] = [0; 100];
-        let dir = tempfile::tempdir().unwrap();
-        let engine = LmdbEngine::open(dir.path(), 64 << 20).unwrap();
-        engine
-            .commit(vec![KvOp::Put("z".into(), Bytes::new())])
-            .unwrap();
-        let mut memtable = Memtable::default();
-        for key in 0..RECORDS {
-            let record = Record {
-                sequence: 1,
-                key: &key.to_be_bytes(),
-                value: Some(&VALUE),
-            };
-            memtable.insert(record, &[].into());
-        }
-        assert_eq!(operations(&memtable, &[]).count() as u64, RECORDS);
-        engine.commit_iter(&mut operations(&memtable, &[])).unwrap();
-        // A record takes 118 bytes in a page.
-        let bytes = engine.used_bytes().unwrap() / RECORDS;
-        assert!(bytes < 160, "{bytes} bytes for each record");
+        RunWriter::new(engine, emit)?.write(records.map(|record| (record.key, record.value)))?;
+        Ok(FlushStats {
+            records: memtable.len(),
+            bytes: memtable.bytes(),
+        })
     }
 }

@@ -14,15 +14,19 @@ use crate::meta::keyspace_rows::{
     KeyspaceState, delete_part, delete_state, parts, put, put_part, rows,
 };
 use crate::meta::replicas::{self, ReplicaKeyspaces, ReplicaRecord};
+use crate::meta::runs::RunWriter;
 use crate::meta::snapshot::RaftSnapshotReader;
 use crate::meta::store::MetaStore;
 use crate::{KeyspaceRead, record};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, Inode, Keyspace, ReplicaId};
-use dfs_env::{Env, KvEngine, KvOp};
+use dfs_env::kv::Emit;
+use dfs_env::{Env, KvOp, KvRead};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+
 /// Records per transaction. It takes a few milliseconds, so flushes can run between batches.
 const BATCH_RECORDS: usize = 2_000;
 
@@ -167,13 +171,14 @@ impl MetaStore {
     ) -> Result<()> {
         while let Some(records) = raft_snapshot.next().await? {
             for batch in records.chunks(BATCH_RECORDS) {
-                let ops = batch
-                    .iter()
-                    .map(|(key, value)| {
-                        KvOp::Put(engine_key(keyspace, key), record::with_checksum(key, value))
-                    })
-                    .collect();
-                self.commit(env, ops).await?;
+                let stored = |(key, value): &(Bytes, Bytes)| {
+                    (engine_key(keyspace, key), record::with_checksum(key, value))
+                };
+                let batch = BTreeMap::from_iter(batch.iter().map(stored));
+                let ingest = move |engine: &dyn KvRead, emit: &mut Emit<'_>| {
+                    RunWriter::new(engine, emit)?.ingest(&batch)
+                };
+                self.change_runs(env, ingest).await??;
             }
         }
         Ok(())
@@ -251,31 +256,34 @@ impl MetaStore {
     /// deleted now. `tree` lists the keys of a subtree.
     pub async fn delete_next_batch(self: &Arc<Self>, env: &Env, tree: TreeKeys) -> Result<bool> {
         let _no_flush = self.flush_lock.lock().await;
-        let Some((keyspace, _)) = rows(&*self.engine)?
-            .into_iter()
-            .find(|(_, state)| *state == KeyspaceState::Removing)
-        else {
-            return self.remove_part(env, tree).await;
-        };
+        for (keyspace, state) in rows(&*self.engine)? {
+            if state != KeyspaceState::Removing {
+                continue;
+            }
+            match self.remove_keyspace(env, keyspace).await {
+                // What is corrupt stays, and its keyspace is not reused.
+                Err(error) if error.code == Code::Corrupt => {
+                    tracing::debug!(%keyspace, %error, "cannot remove an unused keyspace");
+                }
+                removed => return removed,
+            }
+        }
+        self.remove_part(env, tree).await
+    }
+
+    /// Deletes one batch from an unused keyspace. Returns false if none can be deleted yet.
+    async fn remove_keyspace(&self, env: &Env, keyspace: Keyspace) -> Result<bool> {
         if self.has_unflushed_in(keyspace) {
             return Ok(false);
         }
-        let engine = self.engine.clone();
-        let all = move || {
-            deletions(
-                &*engine,
-                &engine_key(keyspace, &[]),
-                &engine_key(keyspace.next(), &[]),
-            )
-        };
-        let mut ops = env.run_blocking(all).await?;
-        if ops.is_empty() {
+        let all = (engine_key(keyspace, &[]), engine_key(keyspace.next(), &[]));
+        if !self.remove_tables(env, vec![all]).await? {
             let parts = parts(&*self.engine)?.into_iter();
             let parts = parts.filter(|(of, _)| *of == keyspace);
-            ops = parts.map(|(of, root)| delete_part(of, root)).collect();
+            let mut ops = Vec::from_iter(parts.map(|(of, root)| delete_part(of, root)));
             ops.push(delete_state(keyspace));
+            self.commit(env, ops).await?;
         }
-        self.commit(env, ops).await?;
         Ok(true)
     }
 
@@ -307,36 +315,47 @@ impl MetaStore {
         keyspace: Keyspace,
         root: Inode,
     ) -> Result<()> {
-        let store = self.clone();
-        let next = move || match root {
-            OWN_RECORDS => store.own_records(keyspace),
-            root => {
-                let keys = tree(
-                    &store.view(ReplicaKeyspaces::single(keyspace))?,
-                    root,
-                    BATCH_RECORDS,
-                )?;
-                let delete = |key: Bytes| KvOp::Delete(engine_key(keyspace, &key));
-                Ok(keys.into_iter().map(delete).collect())
-            }
+        let has_removed = if root == OWN_RECORDS {
+            let ranges = ReplicaKeyspaces::own_ranges(keyspace);
+            self.remove_tables(env, ranges.into()).await?
+        } else {
+            self.remove_tree_records(env, tree, keyspace, root).await?
         };
-        let mut ops = env.run_blocking(next).await?;
-        if ops.is_empty() {
-            ops = vec![delete_part(keyspace, root)];
+        if !has_removed {
             self.released_parts.lock().remove(&(keyspace, root));
+            self.commit(env, vec![delete_part(keyspace, root)]).await?;
         }
-        self.commit(env, ops).await
+        Ok(())
     }
 
-    /// Returns the operations that delete one batch of a keyspace's own records.
-    fn own_records(&self, keyspace: Keyspace) -> Result<Vec<KvOp>> {
-        for (from, to) in ReplicaKeyspaces::own_ranges(keyspace) {
-            let ops = deletions(&*self.engine, &from, &to)?;
-            if !ops.is_empty() {
-                return Ok(ops);
-            }
+    /// Deletes one batch from ranges of entire tables. Returns false if they are empty.
+    async fn remove_tables(&self, env: &Env, ranges: Vec<(Bytes, Bytes)>) -> Result<bool> {
+        let remove = move |engine: &dyn KvRead, emit: &mut Emit<'_>| {
+            RunWriter::new(engine, emit)?.remove_tables(&ranges)
+        };
+        self.try_change_runs(env, remove).await
+    }
+
+    /// Deletes one batch of a subtree's records. Returns false if none is left.
+    async fn remove_tree_records(
+        self: &Arc<Self>,
+        env: &Env,
+        tree: TreeKeys,
+        keyspace: Keyspace,
+        root: Inode,
+    ) -> Result<bool> {
+        let view = self.view(ReplicaKeyspaces::single(keyspace))?;
+        let keys = env
+            .run_blocking(move || tree(&view, root, BATCH_RECORDS))
+            .await?;
+        if keys.is_empty() {
+            return Ok(false);
         }
-        Ok(Vec::new())
+        let keys = BTreeSet::from_iter(keys.iter().map(|key| engine_key(keyspace, key)));
+        let delete = move |engine: &dyn KvRead, emit: &mut Emit<'_>| {
+            RunWriter::new(engine, emit)?.write(keys.iter().map(|key| (&key[..], None)))
+        };
+        self.try_change_runs(env, delete).await.map(|_| true)
     }
 
     /// Returns true if everything that a replica wrote before it released this part has been
@@ -357,14 +376,4 @@ impl MetaStore {
             done => done,
         }
     }
-}
-
-/// Returns the operations that delete the first batch of keys in `from <= key < to`.
-fn deletions(engine: &dyn KvEngine, from: &[u8], to: &[u8]) -> Result<Vec<KvOp>> {
-    let mut ops = Vec::new();
-    engine.begin_read()?.scan(from, Some(to), &mut |key, _| {
-        ops.push(KvOp::Delete(Bytes::copy_from_slice(key)));
-        ops.len() < BATCH_RECORDS
-    })?;
-    Ok(ops)
 }

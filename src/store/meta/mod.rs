@@ -17,6 +17,7 @@
 //!   records) and `repair` add methods to it.
 //! - `memtable`, `arena`, `index`: the multi-version map, its records and their order.
 //! - `view`: reads that merge the memtables with the engine.
+//! - `runs`: the layout of the replicas' records in the engine.
 //! - `keys`, `node_rows`, `replicas`, `keyspace_rows`: the keys and rows in the engine.
 //! - [`snapshot`]: the Raft snapshot file.
 //!
@@ -33,7 +34,8 @@
 //!
 //! # Keys in the engine
 //! `keyspace u32 big-endian, key`. Each value ends in a checksum, which also covers the key without
-//! its keyspace. Keyspace 0 holds the node's own records:
+//! its keyspace. The records of replicas are in sorted runs. Keyspace 0 holds the node's own records,
+//! each as a row of the engine:
 //!
 //! | key | value |
 //! |---|---|
@@ -42,6 +44,7 @@
 //! | 03, group u64 | tombstone: the highest replica id removed from this node |
 //! | 04, group u64 | the keyspace of a replica's subtree, if it is not the replica's own |
 //! | 05, keyspace u32, inode u64 | a part of a keyspace that is queued for removal |
+//! | 06 | the manifest of the sorted runs |
 
 mod arena;
 mod flush;
@@ -54,10 +57,13 @@ mod memtable;
 mod node_rows;
 mod repair;
 mod replicas;
+mod runs;
 pub mod snapshot;
 #[cfg(test)]
 mod split_tests;
 mod store;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -68,5 +74,6 @@ pub use repair::CorruptRecord;
 pub use replicas::{
     ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord, StoredReplica, TREE_TABLES,
 };
+pub use runs::MergeBacklog;
 pub use store::{FlushOptions, MetaStore, SplitChild};
 pub use view::ReadView;

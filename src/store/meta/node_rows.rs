@@ -1,10 +1,10 @@
 //! Reads and writes the rows of the node's own keyspace. The first byte of a key names its table.
 
-use crate::meta::keys::{NODE_KEYSPACE, engine_key};
+use crate::meta::keys::{NODE_KEYSPACE, engine_key, lookup_key};
 use crate::record;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
-use dfs_env::{KvEngine, KvOp};
+use dfs_env::{KvEngine, KvOp, KvRead};
 use serde::de::DeserializeOwned;
 
 pub(super) fn put(key: &[u8], value: &[u8]) -> KvOp {
@@ -14,6 +14,12 @@ pub(super) fn put(key: &[u8], value: &[u8]) -> KvOp {
 
 pub(super) fn delete(key: &[u8]) -> KvOp {
     KvOp::Delete(engine_key(NODE_KEYSPACE, key))
+}
+
+/// Returns one verified row.
+pub(super) fn get<T: DeserializeOwned>(engine: &dyn KvRead, key: &[u8]) -> Result<Option<T>> {
+    let stored = engine.get(&lookup_key(NODE_KEYSPACE, key))?;
+    stored.map(|stored| decode_row(key, &stored)).transpose()
 }
 
 /// Calls `parse` with the key and the stored bytes of each row of a table, and returns the results.

@@ -9,11 +9,13 @@
 use crate::KeyspaceRead;
 use crate::meta::keys::engine_key;
 use crate::meta::memtable::SharedMemtable;
+use crate::meta::runs::RunReader;
 use crate::meta::store::MetaStore;
 use crate::record::{self, CHECKSUM_BYTES, record_hash};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, ReplicaId};
+use dfs_env::KvRead;
 use std::sync::Arc;
 
 /// A record in the engine that fails its checksum.
@@ -55,20 +57,16 @@ impl MetaStore {
         for keyspace in keyspaces.distinct() {
             let start = engine_key(keyspace, &[]);
             let end = engine_key(keyspace.next(), &[]);
-            self.engine
-                .begin_read()?
-                .scan(&start, Some(&end), &mut |full, stored| {
-                    let key = &full[start.len()..];
-                    if keyspaces.keyspace_of(key) == keyspace
-                        && record::verify(key, stored).is_err()
-                    {
-                        found.push(CorruptRecord {
-                            key: Bytes::copy_from_slice(key),
-                            stored: Bytes::copy_from_slice(stored),
-                        });
-                    }
-                    found.len() < max
-                })?;
+            view.engine.scan(&start, Some(&end), &mut |full, stored| {
+                let key = &full[start.len()..];
+                if keyspaces.keyspace_of(key) == keyspace && record::verify(key, stored).is_err() {
+                    found.push(CorruptRecord {
+                        key: Bytes::copy_from_slice(key),
+                        stored: Bytes::copy_from_slice(stored),
+                    });
+                }
+                found.len() < max
+            })?;
         }
         // A corrupt record is harmless if a memtable has a newer version.
         found.retain(|corrupt| view.get(&corrupt.key).is_err());
@@ -103,7 +101,8 @@ impl MetaStore {
             |memtable: &SharedMemtable| memtable.read().get(&full, u64::MAX).is_some();
         let newer = contains_key(&state.active)
             || state.frozen.as_ref().is_some_and(|one| contains_key(one));
-        if newer || self.engine.begin_read()?.get(&full)?.as_ref() != Some(&corrupt.stored) {
+        let flushed = || RunReader::new(self.engine.begin_read()?)?.get(&full);
+        if newer || flushed()?.as_ref() != Some(&corrupt.stored) {
             return Ok(true);
         }
         self.insert(

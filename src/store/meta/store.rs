@@ -6,6 +6,7 @@ use crate::meta::keys::{NODE_KEYSPACE, engine_key, lookup_key};
 use crate::meta::keyspace_rows;
 use crate::meta::memtable::SharedMemtable;
 use crate::meta::replicas::{self, ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord};
+use crate::meta::runs::{Manifest, RunReader};
 use crate::meta::view::ReadView;
 use crate::{OnFatal, RecordChange, record};
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use dfs_env::KvEngine;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// The active memtable grows to at most this multiple of its limit, plus one batch.
 const OVERFULL_FACTOR: usize = 2;
@@ -40,6 +42,10 @@ impl Default for FlushOptions {
 /// The metadata of one node.
 pub struct MetaStore {
     pub(super) engine: Arc<dyn KvEngine>,
+    /// Held while the sorted runs are read in order to change them.
+    pub(super) runs_lock: Arc<Mutex<()>>,
+    /// Whether a merge of runs may be due.
+    pub(super) may_merge: AtomicBool,
     /// The thresholds that the store was opened with, and those in effect.
     opened_with: FlushOptions,
     options: RwLock<FlushOptions>,
@@ -144,13 +150,14 @@ impl MetaStore {
     /// engine rejects all later calls.
     ///
     /// # Errors
-    /// `corrupt` if a replica record fails its checksum.
+    /// `corrupt` if a replica record or the manifest fails its checksum.
     pub fn open_with(
         engine: Arc<dyn KvEngine>,
         options: FlushOptions,
         on_fatal: OnFatal,
     ) -> Result<Arc<MetaStore>> {
         let records = replicas::load(&*engine)?;
+        Manifest::load(&*engine.begin_read()?)?;
         let next_keyspace = keyspace_rows::first_free(&*engine, &records)?;
         let split_off = records
             .iter()
@@ -168,6 +175,8 @@ impl MetaStore {
             .collect();
         Ok(Arc::new(MetaStore {
             engine,
+            runs_lock: Arc::default(),
+            may_merge: AtomicBool::new(true),
             opened_with: options,
             options: RwLock::new(options),
             state: RwLock::new(State {
@@ -371,7 +380,7 @@ impl MetaStore {
     }
 
     fn view_of(&self, state: &State, keyspaces: ReplicaKeyspaces) -> Result<ReadView> {
-        let engine = self.engine.begin_read()?;
+        let engine = RunReader::new(self.engine.begin_read()?)?;
         *self.views.lock().entry(state.sequence).or_default() += 1;
         let exclusive = keyspaces.tree == keyspaces.own && !state.shared.contains(&keyspaces.own);
         Ok(ReadView {

@@ -2,8 +2,9 @@
 //! number, regardless of later publishes, freezes and flushes.
 
 use crate::KeyspaceRead;
-use crate::meta::flush::operations;
+use crate::meta::flush::FlushJob;
 use crate::meta::replicas::{ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord};
+use crate::meta::runs::RunWriter;
 use crate::meta::snapshot::{self, RaftSnapshotMeta};
 use crate::meta::store::{FlushOptions, MetaStore};
 use crate::meta::view::ReadView;
@@ -102,13 +103,26 @@ pub(super) fn store(engine: Arc<MapEngine>) -> Arc<MetaStore> {
     MetaStore::open(engine, FlushOptions::default()).unwrap()
 }
 
+fn commit(engine: &dyn KvEngine, job: &FlushJob) {
+    let before = engine.begin_read().unwrap();
+    let committed = engine.commit_with(&mut |emit| job.write(&*before, emit).map(drop));
+    committed.unwrap();
+}
+
+/// Flips a bit this many bytes after the start of the only value that contains `text`.
+fn flip_after(engine: &MapEngine, text: &[u8], distance: usize) {
+    let mut map = engine.0.lock();
+    let found = Arc::make_mut(&mut map).values_mut().find_map(|value| {
+        let at = value.windows(text.len()).position(|it| it == text)?;
+        value.get_mut(at + distance)
+    });
+    *found.unwrap() ^= 1;
+}
+
 /// Flushes without a log: freezes, commits and finishes the flush.
 pub(super) fn flush(store: &MetaStore) {
     if let Some(job) = store.freeze() {
-        store
-            .engine
-            .commit(operations(&job.memtable.read(), &job.replicas).collect())
-            .unwrap();
+        commit(&*store.engine, &job);
         store.finish_flush(job);
     }
 }
@@ -192,13 +206,13 @@ proptest! {
                 }
                 Step::Commit => {
                     if let Some((job, state, _)) = &job {
-                        engine.commit(operations(&job.memtable.read(), &job.replicas).collect()).unwrap();
+                        commit(&*engine, job);
                         flushed = state.clone();
                     }
                 }
                 Step::FinishFlush => {
                     if let Some((done, state, at)) = job.take() {
-                        engine.commit(operations(&done.memtable.read(), &done.replicas).collect()).unwrap();
+                        commit(&*engine, &done);
                         flushed = state;
                         meta.finish_flush(done);
                         let (_, replica) = meta.replica(GROUP).unwrap();
@@ -273,22 +287,22 @@ fn reading_a_corrupt_record_fails() {
         vec![(b"k".as_slice().into(), Some("value".into()))],
     );
     flush(&meta);
-    for value in Arc::make_mut(&mut engine.0.lock()).values_mut() {
-        value[0] ^= 1;
-    }
+    flip_after(&engine, b"value", 0);
     let view = meta.view(single_keyspace(1)).unwrap();
     assert_eq!(
         view.get(b"k").unwrap_err().code,
         dfs_core::error::Code::Corrupt
     );
     assert!(view.scan(&[], None, &mut |_, _| Ok(true)).is_err());
+    for value in Arc::make_mut(&mut engine.0.lock()).values_mut() {
+        value[0] ^= 1;
+    }
     assert!(MetaStore::open(engine, FlushOptions::default()).is_err());
 }
 
 #[test]
 fn corrupt_record_is_repaired_only_with_its_original_value() {
     let key = b"k".as_slice();
-    let stored = crate::meta::keys::engine_key(Keyspace(1), key).to_vec();
     let value_bytes = b"value".len();
     // Corrupt the value, then the checksum.
     for at in [0, value_bytes] {
@@ -297,9 +311,7 @@ fn corrupt_record_is_repaired_only_with_its_original_value() {
         meta.add_replica(replica(1, 1), vec![(key.into(), Some("value".into()))]);
         flush(&meta);
         assert_eq!(meta.corrupt_records(GROUP, 9).unwrap(), []);
-        Arc::make_mut(&mut engine.0.lock())
-            .get_mut(&stored)
-            .unwrap()[at] ^= 1;
+        flip_after(&engine, b"value", at);
         let [corrupt] = &meta.corrupt_records(GROUP, 9).unwrap()[..] else {
             panic!("exactly one record is corrupt");
         };
@@ -312,7 +324,7 @@ fn corrupt_record_is_repaired_only_with_its_original_value() {
             assert_eq!(view.get(key).unwrap().unwrap(), "value");
             flush(&meta);
         }
-        assert!(crate::record::verify(key, &engine.0.lock()[&stored]).is_ok());
+        assert_eq!(meta.corrupt_records(GROUP, 9).unwrap(), []);
     }
 }
 
@@ -323,9 +335,7 @@ fn repair_never_overwrites_a_newer_value() {
     let meta = store(engine.clone());
     meta.add_replica(replica(1, 1), vec![(key.into(), Some("value".into()))]);
     flush(&meta);
-    for value in Arc::make_mut(&mut engine.0.lock()).values_mut() {
-        value[0] ^= 1;
-    }
+    flip_after(&engine, b"value", 0);
     let corrupt = meta.corrupt_records(GROUP, 9).unwrap().remove(0);
     let newer = vec![(key.into(), Some("newer".into()))];
     meta.publish(REPLICA, applied_at(2), newer).unwrap();
@@ -496,8 +506,8 @@ async fn corrupt_raft_snapshot_changes_nothing() {
     );
     assert_eq!(meta.replicas()[0].keyspaces, single_keyspace(1));
     while meta.delete_next_batch(&env, no_tree).await.unwrap() {}
-    // The partial installs are gone; only the replica record and its one data record remain.
-    assert_eq!(engine.0.lock().len(), 2);
+    // The partial installs are gone; only the replica record, the manifest and one block remain.
+    assert_eq!(engine.0.lock().len(), 3);
 }
 
 #[tokio::test]
@@ -508,11 +518,13 @@ async fn partly_filled_keyspace_is_removed_after_a_restart() {
     meta.add_replica(replica(1, 1), vec![]);
     flush(&meta);
     let keyspace = meta.create_keyspace(&env).await.unwrap();
-    let orphan = KvOp::Put(
-        crate::meta::keys::engine_key(keyspace, b"k"),
-        Bytes::from_static(b"half"),
-    );
-    engine.commit(vec![orphan]).unwrap();
+    let before = engine.0.lock().clone();
+    let orphan = [(crate::meta::keys::engine_key(keyspace, b"k"), "half".into())];
+    let read = engine.begin_read().unwrap();
+    let filled = engine
+        .commit_with(&mut |emit| RunWriter::new(&*read, emit)?.ingest(&orphan.clone().into())?);
+    filled.unwrap();
+    assert_eq!(engine.0.lock().len(), before.len() + 1, "its block");
     let meta = store(engine.clone());
     meta.recover_keyspaces(&env).await.unwrap();
     assert_ne!(
@@ -521,12 +533,6 @@ async fn partly_filled_keyspace_is_removed_after_a_restart() {
         "the keyspace is not reused yet"
     );
     while meta.delete_next_batch(&env, no_tree).await.unwrap() {}
-    assert!(
-        meta.engine
-            .begin_read()
-            .unwrap()
-            .get(&crate::meta::keys::engine_key(keyspace, b"k"))
-            .unwrap()
-            .is_none()
-    );
+    let is_orphan = |key: &Vec<u8>| key.ends_with(&orphan[0].0);
+    assert!(!engine.0.lock().keys().any(is_orphan));
 }

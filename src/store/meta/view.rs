@@ -3,6 +3,7 @@
 use crate::meta::keys::lookup_key;
 use crate::meta::memtable::SharedMemtable;
 use crate::meta::replicas::ReplicaKeyspaces;
+use crate::meta::runs::RunReader;
 use crate::{KeyspaceRead, VisitRecord, record};
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -27,7 +28,7 @@ pub struct ReadView {
     pub(super) sequence: u64,
     pub(super) active: Arc<SharedMemtable>,
     pub(super) frozen: Option<Arc<SharedMemtable>>,
-    pub(super) engine: Box<dyn KvRead>,
+    pub(super) engine: RunReader,
     pub(super) views: Arc<Mutex<BTreeMap<u64, usize>>>,
 }
 

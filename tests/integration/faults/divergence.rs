@@ -3,8 +3,7 @@
 use crate::support::cluster::Cluster;
 use crate::support::until;
 use dfs_env::kv::{LmdbEngine, META_MAP_BYTES};
-use dfs_env::{KvEngine, KvOp};
-use dfs_store::record::with_checksum;
+use dfs_store::meta::testing::replace_in_records;
 use std::time::Duration;
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -27,22 +26,10 @@ fn change_file(cluster: &mut Cluster, node: usize, last: u8) {
     cluster.stop(node);
     let files = cluster.members[node].files("meta");
     let engine = LmdbEngine::open(files[0].parent().unwrap(), META_MAP_BYTES).unwrap();
-    let mut changes = Vec::new();
-    let mut visit = |key: &[u8], stored: &[u8]| {
-        let mut value = stored[..stored.len().saturating_sub(8)].to_vec();
-        let mut windows = value.windows(CONTENT.len());
-        if let Some(at) = windows.position(|it| it == CONTENT.as_bytes()) {
-            value[at + CONTENT.len() - 1] = last;
-            let stored = with_checksum(&key[4..], &value);
-            changes.push(KvOp::Put(key.to_vec().into(), stored));
-        }
-        true
-    };
-    let read = engine.begin_read().unwrap();
-    read.scan(&[0], None, &mut visit).unwrap();
-    drop(read);
-    assert_eq!(changes.len(), 1);
-    engine.commit(changes).unwrap();
+    let mut content = CONTENT.as_bytes().to_vec();
+    content[CONTENT.len() - 1] = last;
+    let changed = replace_in_records(&engine, CONTENT.as_bytes(), &content);
+    assert_eq!(changed.unwrap(), 1);
 }
 
 fn has_check(cluster: &Cluster, code: &str) -> bool {
@@ -126,6 +113,41 @@ fn without_a_majority_the_cluster_is_red_and_no_replica_is_erased() {
 mod slow {
     use super::*;
     use std::sync::atomic::{AtomicU64, Ordering};
+
+    #[test]
+    fn only_an_operator_moves_a_replica_that_differs_without_a_majority() {
+        let mut cluster = with_file();
+        for (node, last) in [(1, b'1'), (2, b'2')] {
+            change_file(&mut cluster, node, last);
+            cluster.run(node);
+        }
+        lead_with(&cluster, 0);
+        until(WITHIN, "the difference is reported", || {
+            cluster.dfs(&["fsck"]);
+            has_check(&cluster, "replicas_differ")
+        });
+        let new = cluster.join();
+        let [drained, new] = [2, new].map(|it| cluster.members[it].id);
+        cluster.dfs(&["node", "drain", &drained.to_string()]).ok();
+        let shards_on = |node: u64| {
+            let status = cluster.status();
+            let shards = status["shards"].as_array().unwrap().iter();
+            let there =
+                shards.filter(|it| it["replicas"].as_array().unwrap().contains(&node.into()));
+            Vec::from_iter(there.map(|it| it["shard"].as_u64().unwrap()))
+        };
+        until(WITHIN, "only that replica stays", || {
+            shards_on(drained) == [1]
+        });
+        // The comparison is repeated, so the refusal is not a matter of timing.
+        assert!(cluster.dfs(&["fsck"]).stdout.contains("another replica"));
+        assert_eq!(shards_on(drained), [1]);
+        let moved = ["shard", "move", "1", "--to", &new.to_string()];
+        cluster.dfs(&moved).ok();
+        until(WITHIN, "the move has replaced it", || {
+            shards_on(drained).is_empty()
+        });
+    }
 
     /// No `dfs fsck` runs, and the shard is busy, so its replicas are compared at a hash marker.
     #[test]

@@ -1,6 +1,7 @@
 //! The LMDB implementation of `KvEngine`: one environment, one database, every commit synced.
 //! Created by `node`. LMDB trusts its file, so `fault` notes when a corrupt page kills the process,
-//! and `pages` validates the file before the next open. LMDB never shrinks its file, so `release`
+//! and `pages` validates the file before the next open. `overflow` checks the pages of a long value
+//! before they are freed. LMDB never shrinks its file, so `release`
 //! returns its free pages to the file system. `lock_file` keeps readers independent of a hung disk.
 //!
 //! Invariants:
@@ -13,18 +14,21 @@
 
 #![allow(unsafe_code, reason = "maps a file and handles faults in it")]
 
+mod errors;
 mod fault;
 mod lock_file;
+mod overflow;
 mod pages;
 mod release;
 
-use crate::engine::{KvEngine, KvOp, KvRead, Visit, check_op, check_range};
+use crate::engine::{KvEngine, KvOp, KvRead, Produce, Visit, check_op, check_range};
 use crate::real::disk::{create_dir_durably, sync_dir};
+use crate::real::lmdb::errors::{REJOIN_HINT, commit_error, open_error, read_error, resync_error};
 use crate::real::lmdb::release::{Reader, Readers};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use heed::types::Bytes as Raw;
-use heed::{Database, Env, EnvOpenOptions, MdbError, RoTxn, WithoutTls};
+use heed::{Database, Env, EnvOpenOptions, MdbError, RoTxn, RwTxn, WithoutTls};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Bound;
@@ -62,6 +66,7 @@ pub struct LmdbEngine {
     env: Env<WithoutTls>,
     db: Database<Raw, Raw>,
     path: PathBuf,
+    page_bytes: usize,
     /// Set once a commit has failed (invariant 2).
     failed: AtomicBool,
     readers: Readers,
@@ -117,6 +122,7 @@ impl LmdbEngine {
         // Check again, because the open may have created the file.
         let parses_pages = parse_pages && can_parse_pages(path);
         Ok(LmdbEngine {
+            page_bytes: env.stat().page_size as usize,
             env,
             db,
             path: path.to_owned(),
@@ -138,21 +144,41 @@ impl LmdbEngine {
         Ok(())
     }
 
-    /// Runs one transaction. The inner error is an invalid operation, which aborts it.
-    fn apply(&self, ops: &mut dyn Iterator<Item = KvOp>) -> heed::Result<Result<()>> {
+    /// Runs one transaction. The inner error is that of `produce`, which aborts it.
+    fn apply(&self, produce: &mut Produce<'_>) -> heed::Result<Result<()>> {
         let mut txn = self.env.write_txn()?;
-        for op in ops {
-            if let Err(invalid) = check_op(&op) {
-                return Ok(Err(invalid));
-            }
-            match &op {
-                KvOp::Put(key, value) => self.db.put(&mut txn, key, value)?,
-                KvOp::Delete(key) => {
-                    self.db.delete(&mut txn, key)?;
-                }
-            }
+        let mut failure = None;
+        let produced = produce(&mut |op| {
+            check_op(&op)?;
+            self.apply_op(&mut txn, &op).unwrap_or_else(|error| {
+                failure = Some(error);
+                Err(Error::failed("the transaction has failed"))
+            })
+        });
+        match (failure, produced) {
+            (Some(error), _) => Err(error),
+            (None, Ok(())) => txn.commit().map(Ok),
+            (None, aborted) => Ok(aborted),
         }
-        txn.commit().map(Ok)
+    }
+
+    fn apply_op(&self, txn: &mut RwTxn<'_>, op: &KvOp) -> heed::Result<Result<()>> {
+        let (KvOp::Put(key, _) | KvOp::Delete(key)) = op;
+        if let Some(old) = self.db.get(txn, key)?
+            && overflow::is_long(key, old, self.page_bytes)
+        {
+            if self.parses_pages && !overflow::is_safe_to_free(key, old, self.page_bytes) {
+                let why = "the database is corrupt (the first page of a long value)";
+                return Ok(Err(Error::corrupt(why).at(self.path.display())));
+            }
+            // Otherwise a shorter value could keep all pages, which the check would not expect.
+            self.db.delete(txn, key)?;
+        }
+        match op {
+            KvOp::Put(key, value) => self.db.put(txn, key, value)?,
+            KvOp::Delete(key) => drop(self.db.delete(txn, key)?),
+        }
+        Ok(Ok(()))
     }
 
     /// Returns true if LMDB still accepts writes. A failed write of the meta page cannot be undone,
@@ -185,13 +211,13 @@ impl KvEngine for LmdbEngine {
         }
     }
 
-    fn commit(&self, ops: Vec<KvOp>) -> Result<()> {
-        self.commit_iter(&mut ops.into_iter())
+    fn commit(&self, mut ops: Vec<KvOp>) -> Result<()> {
+        self.commit_with(&mut |emit| ops.drain(..).try_for_each(emit))
     }
 
-    fn commit_iter(&self, ops: &mut dyn Iterator<Item = KvOp>) -> Result<()> {
+    fn commit_with(&self, produce: &mut Produce<'_>) -> Result<()> {
         self.check_alive()?;
-        let error = match self.apply(ops) {
+        let error = match self.apply(produce) {
             Ok(result) => return result,
             Err(error) => error,
         };
@@ -213,6 +239,10 @@ impl KvEngine for LmdbEngine {
             write_corruption_marker(&self.path, &error.message);
         }
         Err(error)
+    }
+
+    fn mark_corrupt(&self, why: &str) {
+        write_corruption_marker(&self.path, why);
     }
 
     fn used_bytes(&self) -> Result<u64> {
@@ -438,63 +468,6 @@ fn extend_to_last_page(path: &Path, env: &Env<WithoutTls>) -> heed::Result<()> {
     Ok(())
 }
 
-fn resync_error(path: &Path, error: &io::Error) -> Error {
-    match error.kind() {
-        io::ErrorKind::InvalidData => Error::corrupt(format!("cannot open the database ({error})"))
-            .at(path.display())
-            .hint(REJOIN_HINT),
-        _ => Error::io("write the meta pages of", path, error),
-    }
-}
-
-fn open_error(path: &Path, error: &heed::Error) -> Error {
-    let error = match error {
-        heed::Error::Io(io) if io.kind() == io::ErrorKind::OutOfMemory => Error::failed(format!(
-            "cannot map the database, which needs terabytes of address space but no memory ({io})"
-        ))
-        .hint(
-            "lift the limit with `ulimit -v unlimited`, or LimitAS=infinity for systemd; on arm64, \
-             use a kernel with virtual addresses of at least 47 bits",
-        ),
-        heed::Error::Io(io) => Error::io("open the database", path, io),
-        heed::Error::Mdb(MdbError::Invalid | MdbError::Corrupted) => {
-            Error::corrupt(format!("not a readable database ({error})")).hint(REJOIN_HINT)
-        }
-        // Not reported as `corrupt`: corruption handling must not trigger on every node during an
-        // upgrade.
-        heed::Error::Mdb(MdbError::VersionMismatch) => Error::failed(format!(
-            "the database was written by another version of LMDB ({error})"
-        ))
-        .hint("start the version of dfs that wrote it"),
-        _ => Error::failed(format!("cannot open the database ({error})")),
-    };
-    error.at(path.display())
-}
-
-/// Hint for a database that is unusable.
-const REJOIN_HINT: &str = "if the cluster has other nodes, remove this one (`dfs node rm N --force`) \
-     and join again with an empty directory";
-
-fn commit_error(error: &heed::Error) -> Error {
-    match error {
-        // LMDB hit a corrupt page on the path to a modified key; a restart would hit it again.
-        heed::Error::Mdb(MdbError::Corrupted | MdbError::PageNotFound) => {
-            Error::corrupt(format!("cannot commit: the database is corrupt ({error})"))
-                .hint(REJOIN_HINT)
-        }
-        _ => Error::failed(format!("cannot commit ({error})")),
-    }
-}
-
-fn read_error(error: &heed::Error) -> Error {
-    match error {
-        heed::Error::Mdb(MdbError::Corrupted | MdbError::PageNotFound) => {
-            Error::corrupt(format!("cannot read the database ({error})"))
-        }
-        _ => Error::failed(format!("cannot read the database ({error})")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -520,16 +493,17 @@ mod tests {
             count
         };
         let unordered = || (0..KEYS).map(|n| n * 7_919 % KEYS);
-        engine.commit_iter(&mut (0..KEYS).map(put(1))).unwrap();
+        let commit = |ops: &mut dyn Iterator<Item = KvOp>| engine.commit(ops.collect());
+        commit(&mut (0..KEYS).map(put(1))).unwrap();
         let invalid = KvOp::Delete(Buffer::new());
         let mut aborted = (0..KEYS).map(put(2)).chain([invalid]);
-        engine.commit_iter(&mut aborted).unwrap_err();
+        commit(&mut aborted).unwrap_err();
         let before = engine.begin_read().unwrap();
-        engine.commit_iter(&mut unordered().map(put(3))).unwrap();
+        commit(&mut unordered().map(put(3))).unwrap();
         assert_eq!(count(&*before, 1), KEYS);
         assert_eq!(count(&*engine.begin_read().unwrap(), 3), KEYS);
         let mut deletes = (0..KEYS).map(|n| KvOp::Delete(key(n)));
-        engine.commit_iter(&mut deletes).unwrap();
+        commit(&mut deletes).unwrap();
         assert_eq!(count(&*engine.begin_read().unwrap(), 3), 0);
         let found = pages::find_corruption(&dir.path().join(DATA_FILE));
         assert!(found.unwrap().is_none());

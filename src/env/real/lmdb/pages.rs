@@ -36,11 +36,11 @@ const READ_PAUSE: Duration = Duration::from_millis(250);
 const MAGIC: u32 = 0xbeef_c0de;
 /// `MDB_DATA_VERSION` of the format that this file parses.
 const FORMAT_VERSION: u32 = 1;
-const HEADER_BYTES: usize = 16;
-const NODE_BYTES: usize = 8;
+pub(super) const HEADER_BYTES: usize = 16;
+pub(super) const NODE_BYTES: usize = 8;
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
-const OVERFLOW: u16 = 4;
+pub(super) const OVERFLOW: u16 = 4;
 /// Leaf node flag: the value is stored on overflow pages.
 const BIG_DATA: u16 = 1;
 /// Root page number of an empty tree.
@@ -174,11 +174,11 @@ pub(super) fn is_media_error(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::EIO)
 }
 
-fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
+pub(super) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_le_bytes(bytes.get(at..at + 2)?.try_into().ok()?))
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
 }
 

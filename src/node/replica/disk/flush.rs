@@ -1,10 +1,11 @@
-//! Background tasks that flush the metadata and then purge the logs.
+//! Background tasks that flush the metadata, merge its sorted runs, and purge the logs.
 
 use crate::replica::manager::{Replicas, RunningReplica};
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::GIB;
 use dfs_core::types::{GroupId, LogIndex};
 use dfs_env::worker::{Errors, Worker};
+use dfs_store::meta::MergeBacklog;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,14 +16,17 @@ use std::time::Duration;
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A node is busy if its memtable grows by this much within `flush_after`.
-const BUSY_GROWTH_BYTES: usize = 512 << 10;
+const BUSY_GROWTH_BYTES: usize = 32 << 10;
 
 /// A busy node postpones a flush until at most this multiple of `flush_after` has passed.
 const POSTPONED_FACTOR_MAX: u32 = 15;
 
-/// Disk space that a flush may need for each byte of the memtable: a page of 4 KiB for each of the
-/// smallest records.
-const FLUSH_SPACE_FACTOR: u64 = 64;
+/// A node that is low on space flushes this many times as often, so that the blocks which its deletions
+/// rewrite fit into the reserved space.
+const LOW_SPACE_SPEEDUP: u32 = 8;
+
+/// Disk space that a flush may need for each byte of the memtable: a block of 16 KiB for each deletion.
+const FLUSH_SPACE_FACTOR: u64 = 256;
 
 /// A flush is postponed only while this much space would remain after it. Uploads to the same disk
 /// go on during a long flush, and must not take the space that it needs.
@@ -56,8 +60,8 @@ impl Worker for CompactionWorker {
 
 /// Decides when a memtable below its size limit is flushed.
 ///
-/// In a large database, nearly every new name falls into a page of its own, and a flush rewrites
-/// that page. A busy node therefore waits for more changes, which then share the pages.
+/// A larger flush makes a larger run, which takes part in fewer merges, and its deletions share more
+/// blocks. A busy node therefore waits for more changes.
 #[derive(Default)]
 struct FlushTimer {
     /// End of the latest flush.
@@ -89,7 +93,8 @@ impl FlushTimer {
     }
 }
 
-/// Flushes the metadata when a flush is due, and then wakes the [`CompactionWorker`].
+/// Flushes the metadata when a flush is due, and then wakes the [`CompactionWorker`]. Merges sorted
+/// runs in between.
 #[derive(Default)]
 pub(crate) struct FlushWorker {
     timer: FlushTimer,
@@ -108,9 +113,21 @@ impl Worker for FlushWorker {
     }
 
     async fn work(&mut self, replicas: &Arc<Replicas>, errors: &Errors) {
+        self.flush_if_due(replicas, errors).await;
+        if let Err(error) = replicas.merge_runs().await {
+            tracing::debug!(%error, "merge of sorted runs postponed");
+        }
+    }
+}
+
+impl FlushWorker {
+    async fn flush_if_due(&mut self, replicas: &Arc<Replicas>, errors: &Errors) {
         let store = replicas.storage.meta_store();
         let now = replicas.env.clock.now();
-        let after = store.options().after;
+        let mut after = store.options().after;
+        if replicas.storage.is_low_on_space() {
+            after /= LOW_SPACE_SPEEDUP;
+        }
         let bytes = store.active_bytes();
         let available = match replicas.storage.last_space() {
             Some(space) if !replicas.storage.is_low_on_space() => space.available,
@@ -171,6 +188,29 @@ impl Replicas {
             "flushed metadata"
         );
         Ok(())
+    }
+
+    /// Merges sorted runs until a flush may be due. With too many runs, the flush has to wait, and so
+    /// do writers once the memtable is full.
+    async fn merge_runs(&self) -> Result<()> {
+        let store = self.store();
+        let until = self.env.clock.now() + store.options().after;
+        loop {
+            // While a read view is open, a merge needs new pages, and must not take those of a flush.
+            let least = if self.storage.is_low_on_space() {
+                MergeBacklog::Excessive
+            } else {
+                MergeBacklog::Normal
+            };
+            let goes_on = match store.merge_runs(self.raft_env(), least).await? {
+                MergeBacklog::Empty => false,
+                MergeBacklog::Normal => !store.needs_flush() && self.env.clock.now() < until,
+                MergeBacklog::Excessive => true,
+            };
+            if !goes_on {
+                return Ok(());
+            }
+        }
     }
 
     /// Purges all logs concurrently, so that a replica with much to apply delays no other.

@@ -1,0 +1,111 @@
+//! The manifest: the row that lists the runs, and the choice of the next merge.
+
+use crate::meta::node_rows;
+use bytes::Bytes;
+use dfs_core::codec;
+use dfs_core::error::Result;
+use dfs_env::{KvOp, KvRead};
+use serde::{Deserialize, Serialize};
+
+const MANIFEST_KEY: [u8; 1] = [6];
+
+/// A flush adds its records to the newest run while that has at most this many bytes.
+const SMALL_RUN_BYTES: u64 = 64 << 10;
+/// A run is merged into the next older one unless that is more than this many times as large. A
+/// merge then rewrites at most as many bytes for each one that it moves, and 32 GiB make seven runs.
+const SIZE_RATIO: u64 = 8;
+/// From this many runs on, merges come before flushes, because a read looks into each run.
+const RUNS_MAX: usize = 12;
+
+/// The runs, the newest first. An empty one is dropped by the next change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub(super) runs: Vec<Run>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Run {
+    /// Starts the engine keys of its blocks. It is never 0, and is reused once the run is gone.
+    pub id: u32,
+    /// The total size of its blocks. Only the choice of merges relies on it.
+    pub bytes: u64,
+    /// The key from which the merge into the next older run goes on; `None`: none is in progress.
+    pub merging_from: Option<Bytes>,
+    /// What the last merge left behind. Corrupt blocks cannot be merged, so the run must grow first.
+    pub left_bytes: u64,
+}
+
+/// How far the merges of runs are behind the flushes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MergeBacklog {
+    Empty,
+    /// A merge is due.
+    Normal,
+    /// A merge is due, and a further run would slow reads too much.
+    Excessive,
+}
+
+impl Run {
+    pub fn is_small(&self) -> bool {
+        self.bytes <= SMALL_RUN_BYTES
+    }
+
+    /// Returns the engine key of a position in this run.
+    pub fn key(&self, key: &[u8]) -> Vec<u8> {
+        [&self.id.to_be_bytes()[..], key].concat()
+    }
+
+    /// Returns the operation that deletes a block of this size.
+    pub fn delete_block(&mut self, last_key: &[u8], bytes: usize) -> KvOp {
+        self.bytes = self.bytes.saturating_sub(bytes as u64);
+        KvOp::Delete(self.key(last_key).into())
+    }
+}
+
+impl Manifest {
+    /// Reads the manifest.
+    ///
+    /// # Errors
+    /// `corrupt` if it fails its checksum.
+    pub fn load(engine: &dyn KvRead) -> Result<Manifest> {
+        Ok(node_rows::get(engine, &MANIFEST_KEY)?.unwrap_or_default())
+    }
+
+    /// Returns the operation that stores the manifest.
+    pub(super) fn save(&self) -> KvOp {
+        if self.runs.is_empty() {
+            return node_rows::delete(&MANIFEST_KEY);
+        }
+        node_rows::put(&MANIFEST_KEY, &codec::encode(self))
+    }
+
+    /// Adds an empty run as the newest.
+    pub(super) fn add_run(&mut self) {
+        let is_unused = |id: &u32| self.runs.iter().all(|run| run.id != *id);
+        let id = (1..).find(is_unused).expect("there are few runs");
+        let run = Run {
+            id,
+            ..Run::default()
+        };
+        self.runs.insert(0, run);
+    }
+
+    /// Returns the position of the run to merge into the next. Small runs come first, so that a long
+    /// merge lets none pile up.
+    pub(super) fn next_merge(&self) -> Option<usize> {
+        self.runs.windows(2).position(|pair| {
+            let newer = &pair[0];
+            let has_grown = !newer.is_small() && newer.bytes > newer.left_bytes;
+            newer.merging_from.is_some()
+                || (has_grown && newer.bytes.saturating_mul(SIZE_RATIO) >= pair[1].bytes)
+        })
+    }
+
+    pub fn backlog(&self) -> MergeBacklog {
+        match self.next_merge() {
+            None => MergeBacklog::Empty,
+            Some(_) if self.runs.len() < RUNS_MAX => MergeBacklog::Normal,
+            Some(_) => MergeBacklog::Excessive,
+        }
+    }
+}
