@@ -313,7 +313,7 @@ pub const SEGMENT_BYTES: u64 = 64 * MIB;
 
 // --- memtable flush ---
 /// Memtable size that triggers a flush, with the default of the `memory` setting.
-pub const FLUSH_BYTES_DEFAULT: usize = 64 * MIB as usize;
+pub const FLUSH_BYTES_DEFAULT: usize = 16 * MIB as usize;
 /// Default time after which a smaller memtable is flushed.
 pub const FLUSH_AFTER: Duration = Duration::from_secs(2);
 /// A read view is not used beyond this age, because LMDB cannot reuse pages that its oldest reader

@@ -25,10 +25,10 @@ impl Default for Memory {
 
 impl Memory {
     /// Returns the memtable size that triggers a flush, unless `flush_size` is set. The active and
-    /// the frozen memtable may each reach twice that, which is a quarter of the memory together.
+    /// the frozen memtable may each reach twice that, which is a sixteenth of the memory together.
     pub fn flush_bytes(self) -> u64 {
         // A restart replays this much, and a flush is one transaction.
-        (self.0 / 16).min(GIB / 4)
+        (self.0 / 64).min(GIB / 4)
     }
 
     /// Returns the size of the cache of log entries that are not flushed yet.
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn the_flush_size_follows_the_memory_unless_it_is_set() {
         assert_eq!(flush_bytes(""), Setting::FlushSize.default_value());
-        assert_eq!(flush_bytes("memory = \"256MiB\""), 16 * MIB);
+        assert_eq!(flush_bytes("memory = \"256MiB\""), 4 * MIB);
         assert_eq!(flush_bytes("memory = \"1TiB\""), 256 * MIB);
         let both = "memory = \"256MiB\"\nflush_size = \"1MiB\"";
         assert_eq!(flush_bytes(both), MIB);

@@ -8,7 +8,7 @@
 //! Arrivals are recorded per hash bucket, not per chunk, so memory is bounded however many chunks
 //! arrive. A collision only delays a deletion. There are two tables, and a chunk is old if either
 //! says so:
-//! - **Buckets** (16 MiB) store the time of their last arrival. They serve grace periods of
+//! - **Buckets** (at most 17 MiB) store the time of their last arrival. They serve grace periods of
 //!   minutes; at 250 arrivals per second hardly any bucket stays untouched for a day.
 //! - **Daily sets** (at most 64 MiB; two bytes per arrival while sparse) record for each of 2^28
 //!   positions whether a chunk arrived on the latest day and on the day before. An unused chunk
@@ -28,10 +28,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Lock stripes. Each has its own buckets, allocated when its first chunk arrives.
+/// Lock stripes. Each has its own buckets.
 const STRIPES: usize = 1_024;
 /// Buckets per stripe.
 const BUCKETS: usize = 4_096;
+/// This many buckets are allocated together, when the first chunk of one arrives.
+const PAGE_BUCKETS: usize = 64;
 /// Resolution of arrival times. They are rounded up, never down.
 const TICK_MS: u128 = 100;
 /// Ticks per day. A day equals the longest GC grace period, so that two days always cover it.
@@ -58,8 +60,8 @@ struct Stripe {
 
 #[derive(Default)]
 struct State {
-    /// Tick of the last arrival in each bucket; empty before the first arrival.
-    arrivals: Vec<u32>,
+    /// Tick of the last arrival in each bucket, by page. An absent page has had none.
+    arrivals: Vec<Option<Box<[u32; PAGE_BUCKETS]>>>,
     days: DailyArrivals,
     pinned: HashMap<FragmentId, u32>,
     locked: HashSet<FragmentId>,
@@ -188,11 +190,9 @@ impl Pins {
         let Ok(before) = u32::try_from((before - self.start).as_millis() / TICK_MS) else {
             return false;
         };
-        let last = state
-            .arrivals
-            .get(Self::stripe_and_bucket(fragment).1)
-            .copied();
-        let last = last.unwrap_or(0);
+        let (_, bucket) = Self::stripe_and_bucket(fragment);
+        let page = state.arrivals.get(bucket / PAGE_BUCKETS);
+        let last = (page.and_then(Option::as_ref)).map_or(0, |page| page[bucket % PAGE_BUCKETS]);
         (last <= before && last != u32::MAX) || !state.days.may_have_arrived_since(fragment, before)
     }
 }
@@ -287,10 +287,10 @@ impl Drop for ChunkPin {
             !state.locked.contains(&self.fragment),
             "invariant 1: a pinned chunk is locked for deletion"
         );
-        if state.arrivals.is_empty() {
-            state.arrivals = vec![0; BUCKETS];
-        }
-        let last = &mut state.arrivals[bucket];
+        state.arrivals.resize(BUCKETS / PAGE_BUCKETS, None);
+        let page = &mut state.arrivals[bucket / PAGE_BUCKETS];
+        let page = page.get_or_insert_with(|| Box::new([0; PAGE_BUCKETS]));
+        let last = &mut page[bucket % PAGE_BUCKETS];
         *last = (*last).max(now);
         state.days.record(&self.fragment, now);
         match state.pinned.get_mut(&self.fragment) {
