@@ -127,8 +127,8 @@ pub use client::kind::CallKind;
 pub use client::{ClientRequest, ClientResponse};
 pub use cluster::heartbeat::{
     ChunkSpace, ClockReport, Fault, FaultReport, GroupLocation, HandshakeRequest,
-    HandshakeResponse, HeartbeatResponse, Incarnation, LocationCursor, LocationDelta,
-    NodeHeartbeat, NodeReport, PINGED_NODES_MAX, ReplicaDelta, ReplicaReport,
+    HandshakeResponse, HeartbeatResponse, Incarnation, LivenessDelta, LocationCursor,
+    LocationDelta, NodeHeartbeat, NodeReport, PINGED_NODES_MAX, ReplicaDelta, ReplicaReport,
 };
 pub use cluster::join::{
     JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX, Succession,

@@ -5,6 +5,7 @@
 //! the first failed attempt to reach it. So does a node since it has reported that its data disk hangs.
 
 use crate::cluster::reported::ReportedReplicas;
+use crate::cluster::view::liveness::LivenessLog;
 use dfs_core::types::{GroupId, LogIndex, NameRange, NodeId};
 pub use dfs_proto::REMOVED_PREFIX;
 use dfs_proto::{Fault, GroupLocation, NodeHeartbeat};
@@ -21,6 +22,10 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(4);
 /// A node that was reached is tried again after this long.
 const RECHECK_AFTER: Duration = Duration::from_secs(5);
 
+/// A pass over all nodes is followed by a pause of a millisecond for this many of them. So the leader's
+/// work for each heartbeat does not grow with the cluster.
+const NODES_PER_PAUSE_MS: usize = 100;
+
 /// The node heartbeats received since the current leadership began.
 #[derive(Default)]
 pub struct Liveness {
@@ -35,6 +40,10 @@ pub struct Liveness {
     checks: BTreeMap<NodeId, Check>,
     /// Since when each node has reported a hung data disk.
     hung_since: BTreeMap<NodeId, Duration>,
+    published: LivenessLog,
+    /// The earliest times for the next passes over all nodes: for `published`, and for the locations.
+    next_publish: Duration,
+    next_relocation: Duration,
 }
 
 /// The attempts to reach a node during its current series of heartbeats.
@@ -158,10 +167,33 @@ impl Liveness {
             .collect()
     }
 
+    /// Returns the online and offline nodes for heartbeat responses, updated if that is due.
+    pub(super) fn published(
+        &mut self,
+        members: impl Iterator<Item = NodeId>,
+        now: Duration,
+        offline_after: Duration,
+    ) -> &LivenessLog {
+        if now >= self.next_publish {
+            let offline = self.offline(members, now, offline_after);
+            self.published.publish(self.online(now), offline);
+            self.next_publish = self.next_pass(now);
+        }
+        &self.published
+    }
+
     /// Returns the groups whose locations may have changed since the last call.
     pub(super) fn take_changed(&mut self, now: Duration) -> BTreeSet<GroupId> {
-        let heard = self.heard(now).collect();
-        self.replicas.take_changed(heard)
+        if now >= self.next_relocation {
+            self.replicas.set_heard(self.heard(now).collect());
+            self.next_relocation = self.next_pass(now);
+        }
+        self.replicas.take_changed()
+    }
+
+    fn next_pass(&self, now: Duration) -> Duration {
+        let pause_ms = self.latest.len() / NODES_PER_PAUSE_MS;
+        now + Duration::from_millis(pause_ms as u64)
     }
 
     /// Returns the location of a group, as reported by its leader with the highest term.

@@ -217,7 +217,7 @@ pub(crate) fn test_state_tolerating(
     redundancies: &[&str],
 ) -> std::sync::Arc<ClusterState> {
     use crate::cluster::view::{ViewCache, test_state_with};
-    let mut view = test_state_with(nodes, &[], redundancies).cluster.clone();
+    let mut view = (*test_state_with(nodes, &[], redundancies).cluster).clone();
     let mut settings = dfs_proto::StoredSettings::default();
     settings.0.set(Setting::MaxFailures, Some(failures));
     view.extensions.set(&settings);
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn a_drain_waits_until_every_fragment_has_a_clean_owner() {
         let waits = |code: &str, clean: u64| {
-            let mut view = test_state(test_nodes("- - - -"), &[]).cluster.clone();
+            let mut view = (*test_state(test_nodes("- - - -"), &[]).cluster).clone();
             let mut in_use = RedundanciesInUse::default();
             in_use.insert(code.parse().unwrap());
             view.extensions.set(&in_use);

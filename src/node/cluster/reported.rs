@@ -105,13 +105,17 @@ impl ReportedReplicas {
         true
     }
 
-    /// Returns the groups with a changed report, or on a node that has entered or left `heard`.
-    pub(super) fn take_changed(&mut self, heard: BTreeSet<NodeId>) -> BTreeSet<GroupId> {
+    /// Marks the groups on the nodes that have entered or left `heard` as changed.
+    pub(super) fn set_heard(&mut self, heard: BTreeSet<NodeId>) {
         let nodes = heard.symmetric_difference(&self.heard);
         for list in nodes.filter_map(|node| self.lists.get(node)) {
             self.changed.extend(list.reports.keys());
         }
         self.heard = heard;
+    }
+
+    /// Returns the groups whose locations may have changed since the last call.
+    pub(super) fn take_changed(&mut self) -> BTreeSet<GroupId> {
         take(&mut self.changed)
     }
 

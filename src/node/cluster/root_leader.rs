@@ -1,5 +1,5 @@
-//! The root leader's side of node heartbeats: records them, and responds with the liveness of all
-//! nodes and the changed group locations.
+//! The root leader's side of node heartbeats: records them, and responds with the changes of
+//! the nodes' liveness and of the group locations.
 
 use crate::cluster::component::Cluster;
 use crate::cluster::liveness::{Liveness, REMOVED_PREFIX, unknown_location};
@@ -66,15 +66,17 @@ impl Cluster {
         }
         let now = self.env.clock.now();
         let reported = heartbeat.location_cursor;
+        let known_liveness = heartbeat.liveness_digest;
         let mut liveness = self.liveness(root);
         // A heartbeat starts to age only after the round trips that the next one may need.
         let is_recorded = liveness.record(from, heartbeat, self.peers.with_round_trips(now));
         let known = self.view();
         let members = known.members().map(|node| node.node);
-        let offline = liveness.offline(members, now, self.offline_after());
-        let online: Vec<NodeId> = liveness.online(now).into_iter().collect();
+        let published = liveness.published(members, now, self.offline_after());
+        let delta = published.since(known_liveness);
+        let is_online = published.is_online(from);
         drop(liveness);
-        if from != self.local.id && !known.online.contains(&from) && online.contains(&from) {
+        if from != self.local.id && !known.online.contains(&from) && is_online {
             // The leader too learns who is online from the response to its own heartbeat.
             self.local.heartbeat_now.notify_one();
         }
@@ -86,8 +88,7 @@ impl Cluster {
         }
         Ok(HeartbeatResponse {
             view: version,
-            online,
-            offline: offline.into_iter().collect(),
+            liveness: delta,
             groups,
             destroyed,
             time: self.peers.clock().now(),

@@ -311,7 +311,7 @@ impl Recovery {
 
     /// Returns the request for the root group's voter, whose id the root group cannot allocate.
     fn root_voter(&self, survey: &Survey, ban: &Ban, voter: &NewVoter) -> Result<ForceVoter> {
-        let view = self.cluster.view().cluster.clone();
+        let view = (*self.cluster.view().cluster).clone();
         let bootstrap = match voter.source {
             RecoverySource::Replica => None,
             RecoverySource::Empty(_) if view.version == 0 => {

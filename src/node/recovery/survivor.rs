@@ -94,7 +94,7 @@ impl Recovery {
         Ok(NodeSurvey {
             ban: self.cluster.ban(),
             incarnation: view.cluster.incarnation,
-            view: (view.cluster.version > questions.view).then(|| view.cluster.clone()),
+            view: (view.cluster.version > questions.view).then(|| (*view.cluster).clone()),
             responding,
             replicas: each.into_iter().collect::<Result<_>>()?,
             tombstones: removed.map(|(group, it)| (group, it.replica)).collect(),

@@ -164,7 +164,7 @@ impl Node {
                 let own = own.and_then(|root| root.cluster_view().ok());
                 let cached = &self.cluster.view().cluster;
                 let view = own.filter(|own| own.version >= cached.version);
-                let view = view.unwrap_or_else(|| cached.clone());
+                let view = view.unwrap_or_else(|| (**cached).clone());
                 let newer = view.version > known;
                 Ok(PeerResponse::View(newer.then(|| Box::new(view))))
             }

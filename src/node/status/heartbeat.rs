@@ -1,5 +1,5 @@
 //! Node heartbeats. Once a second, each node reports its state to the root group's leader. The
-//! response lists the online and offline nodes, the changed group locations and the newest cluster
+//! response has the changes of the online and offline nodes and of the group locations, and the newest cluster
 //! view version.
 //!
 //! The leader responds only after a majority has confirmed its leadership. A node that receives a
@@ -8,12 +8,13 @@
 use crate::cluster::component::HEARTBEAT_TIMEOUT;
 use crate::cluster::liveness::ONLINE_WITHIN;
 use crate::cluster::root_leader::LastHeartbeat;
-use crate::cluster::view::ClusterState;
+use crate::cluster::view::{ClusterState, liveness};
 use crate::status::component::Status;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{GroupLocation, HeartbeatResponse, LocationCursor, NodeHeartbeat, call};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -107,13 +108,17 @@ impl Worker for HeartbeatWorker {
 
 impl Status {
     /// Sends the changed replicas if the root leader has the others, and otherwise all. Returns the
-    /// response with the cursor that it answers.
-    async fn exchange_heartbeat(&self) -> Result<(LocationCursor, HeartbeatResponse)> {
+    /// response with the cursor that it answers. Its liveness is relative to `known`.
+    async fn exchange_heartbeat(
+        &self,
+        known: &ClusterState,
+    ) -> Result<(LocationCursor, HeartbeatResponse)> {
         let mut state = self.heartbeats.lock().await;
         // A second round sends no delta, and so is the last.
         loop {
             let is_delta = std::mem::take(&mut state.is_recorded);
-            let heartbeat = self.next_heartbeat(&mut state, is_delta).await;
+            let mut heartbeat = self.next_heartbeat(&mut state, is_delta).await;
+            heartbeat.liveness_digest = liveness::digest(&known.online, &known.offline);
             let cursor = heartbeat.location_cursor;
             let response = self.deliver_heartbeat(heartbeat).await?;
             state.is_recorded = response.has_all_replicas;
@@ -165,9 +170,37 @@ impl Status {
         }
     }
 
-    /// Sends one heartbeat to the root leader and processes the response.
+    /// Sends a heartbeat to the root leader, and installs the view that its response names. Building
+    /// the ring of a large cluster takes seconds, so further heartbeats go out meanwhile.
     pub(crate) async fn send_heartbeat(&self) -> Result<()> {
-        let (sent, response) = self.exchange_heartbeat().await?;
+        let version = self.report_to_root().await?;
+        if version > self.cluster.view().cluster.version {
+            tokio::select! {
+                biased;
+                fetched = self.cluster.fetch_view(version) => fetched?,
+                never = self.keep_reporting() => match never {},
+            }
+        }
+        if self.cluster.view().cluster.version >= version {
+            self.cluster.confirm_view();
+            self.cluster.apply_flush_settings();
+        }
+        Ok(())
+    }
+
+    async fn keep_reporting(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+            if let Err(error) = self.report_to_root().await {
+                tracing::debug!(%error, "node heartbeat failed");
+            }
+        }
+    }
+
+    /// Sends one heartbeat and processes the response. Returns the version of the newest view.
+    async fn report_to_root(&self) -> Result<u64> {
+        let known = self.cluster.view();
+        let (sent, response) = self.exchange_heartbeat(&known).await?;
         self.cluster.peers().clock().advance_to(response.time);
         self.record_load(&response);
         self.replicas.remove_destroyed(response.destroyed);
@@ -183,11 +216,12 @@ impl Status {
         // An unreachable node is offline although its heartbeats are answered.
         let id = self.local.id;
         let before = self.cluster.view();
-        let is_back = before.offline.contains(&id) && !response.offline.contains(&id);
+        let [online, offline] = liveness::apply([&known.online, &known.offline], response.liveness);
+        let is_back = before.offline.contains(&id) && !offline.contains(&id);
         let relocated = self.cluster.views().apply_heartbeat_response(
             now,
-            response.online,
-            response.offline,
+            online,
+            offline,
             sent,
             response.groups,
         );
@@ -198,14 +232,7 @@ impl Status {
             // consider it offline.
             self.chunks.repair_queue().request_scan();
         }
-        if response.view > self.cluster.view().cluster.version {
-            self.cluster.fetch_view(response.view).await?;
-        }
-        if self.cluster.view().cluster.version >= response.view {
-            self.cluster.confirm_view();
-            self.cluster.apply_flush_settings();
-        }
-        Ok(())
+        Ok(response.view)
     }
 
     /// Returns the last heartbeat of every node, from the root group's leader.

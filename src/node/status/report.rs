@@ -134,6 +134,7 @@ impl Status {
                 .map(|(group, ..)| group)
                 .collect(),
             location_cursor: self.cluster.view().groups.cursor(),
+            liveness_digest: 0,
             time: self.cluster.ticket_time(),
             clock: self.cluster.peers().wall_clock.read(),
             replica_delta: None,

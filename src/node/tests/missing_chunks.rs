@@ -124,7 +124,7 @@ fn a_full_node_pauses_between_the_scans_that_are_requested() {
 
 /// Installs a cluster view in which the node is one of twelve in three zones.
 async fn install_three_zone_view(process: &TestProcess) {
-    let mut cluster = process.node.cluster.view().cluster.clone();
+    let mut cluster = (*process.node.cluster.view().cluster).clone();
     cluster.version += 1;
     let info = cluster.nodes[0].clone();
     let ring = &mut cluster.epochs[0];
@@ -192,7 +192,7 @@ fn handoff_nodes_remain_read_candidates_when_an_owner_dies() {
 /// Installs a cluster view with a second chunk-storing node that is offline.
 async fn add_offline_node(process: &TestProcess) {
     let views = &process.node.cluster.views();
-    let mut cluster = views.current().cluster.clone();
+    let mut cluster = (*views.current().cluster).clone();
     cluster.version += 1;
     cluster.nodes.push(NodeInfo {
         node: DEAD,

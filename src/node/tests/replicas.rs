@@ -207,7 +207,7 @@ fn a_node_reports_a_member_replica_that_it_no_longer_has() {
 /// Installs a cluster view with three more online nodes.
 async fn add_online_nodes(process: &TestProcess) {
     let views = &process.node.cluster.views();
-    let mut cluster = views.current().cluster.clone();
+    let mut cluster = (*views.current().cluster).clone();
     cluster.version += 1;
     let others = [2, 3, 4].map(NodeId);
     let first = cluster.nodes[0].clone();

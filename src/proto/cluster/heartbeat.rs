@@ -136,6 +136,8 @@ pub struct NodeHeartbeat {
     pub awaiting_repair: Vec<GroupId>,
     /// How far the node has received the group locations.
     pub location_cursor: LocationCursor,
+    /// A digest of the online and offline nodes that it knows.
+    pub liveness_digest: u64,
     /// Cluster time on this node.
     pub time: ShardTime,
     pub clock: ClockReport,
@@ -249,10 +251,7 @@ pub struct ReplicaReport {
 pub struct HeartbeatResponse {
     /// Version of the newest cluster view.
     pub view: u64,
-    /// Nodes that sent a heartbeat within the last few seconds.
-    pub online: Vec<NodeId>,
-    /// Nodes that have been unresponsive for longer than the offline timeout.
-    pub offline: Vec<NodeId>,
+    pub liveness: LivenessDelta,
     pub groups: LocationDelta,
     /// Destroyed groups of which the node still has a replica.
     pub destroyed: Vec<GroupId>,
@@ -264,6 +263,17 @@ pub struct HeartbeatResponse {
     /// `None`: the leader has no current figures.
     pub load: Option<ClusterLoad>,
     pub extensions: Extensions,
+}
+
+/// Which nodes are online and offline, according to the root leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LivenessDelta {
+    /// The lists have only the nodes that have entered or left the sets of the heartbeat's digest.
+    pub is_relative: bool,
+    /// Nodes that sent a heartbeat within the last few seconds.
+    pub online: Vec<NodeId>,
+    /// Nodes that have been unresponsive for longer than the offline timeout.
+    pub offline: Vec<NodeId>,
 }
 
 /// The replicas and leader of a group, as last reported to the root group's leader.

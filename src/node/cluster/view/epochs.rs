@@ -6,12 +6,20 @@ use dfs_proto::{ClusterView, NodeInfo, NodeState, RingEpoch};
 use dfs_ring::{Candidate, OpenEpochs, Ring, Standing};
 use std::sync::Arc;
 
-/// Builds the rings of all open epochs.
-pub(super) fn rings(view: &ClusterView) -> Result<OpenEpochs> {
-    let epochs = view.epochs.iter().rev();
-    let epochs = epochs.map(|epoch| Ring::build(&ring_epoch(epoch)).map(Arc::new));
-    let epochs: Result<Vec<Arc<Ring>>> = epochs.collect();
-    OpenEpochs::new(epochs?)
+/// Returns the rings of all open epochs. It builds only those that an earlier view does not have.
+pub(super) fn rings(
+    view: &ClusterView,
+    earlier: Option<(&ClusterView, &OpenEpochs)>,
+) -> Result<OpenEpochs> {
+    let ring = |epoch: &RingEpoch| {
+        let known = earlier.filter(|(view, _)| view.epochs.contains(epoch));
+        let known = known.and_then(|(_, rings)| rings.get(epoch.epoch));
+        match known {
+            Some(ring) => Ok(ring.clone()),
+            None => Ring::build(&ring_epoch(epoch)).map(Arc::new),
+        }
+    };
+    OpenEpochs::new(view.epochs.iter().map(ring).collect::<Result<_>>()?)
 }
 
 /// Describes all nodes, sorted by id, for the next epoch. `standing` is asked only about members with

@@ -5,30 +5,34 @@
 //! - `acting_set`: maps chunks to nodes.
 //! - `durable`: waits until the view is saved.
 //! - `epochs`: builds the rings.
+//! - `liveness`: distributes the online and offline nodes as deltas.
 //! - `locations`: distributes the locations of groups as deltas.
 //! - `reports`: the locations that nodes report while the root group is unreachable.
 
 mod acting_set;
 mod durable;
 pub(crate) mod epochs;
+mod file;
+pub(crate) mod liveness;
 pub(crate) mod locations;
 pub(crate) mod reports;
 
 pub use epochs::ring_epoch;
+pub use file::{load, load_with_times, save};
 
 use crate::cluster::tickets::Tickets;
 use crate::cluster::topology::domains::Domains;
 use crate::cluster::topology::tolerance::Tolerance;
 use crate::cluster::view::epochs::rings;
+use crate::cluster::view::file::encode_with_checksum;
 use crate::cluster::view::locations::LocationCache;
 use bytes::Bytes;
-use dfs_core::codec;
 use dfs_core::config::cluster::{Setting, Values};
-use dfs_core::error::{Error, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{
     ClusterId, ClusterIncarnation, Epoch, Extensions, GroupId, NodeId, ShardTime, WallTime,
 };
-use dfs_env::{Env, OpenMode};
+use dfs_env::Env;
 use dfs_proto::{
     AuditedPaths, ClusterView, GroupLocation, Incarnation, LocationCursor, LocationDelta,
     NodeAddress, NodeInfo, NodeState, RingEpoch, StoredSettings,
@@ -46,13 +50,14 @@ use std::time::Duration;
 /// File in the data directory that holds the newest view, so that a restarted node can find its
 /// peers.
 pub const FILE: &str = "cluster.view";
-/// Far more than the view of the largest cluster, with all its epochs.
-const FILE_BYTES_MAX: u64 = 256 << 20;
 /// How long the users of a view are trusted after the root leader has last confirmed it. A
 /// revocation can go unheard for this long.
 const USERS_TRUSTED_FOR: Duration = Duration::from_secs(3_600);
 /// Interval at which the view is saved even if it is unchanged, for its [`SavedTimes`].
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
+/// How long a worker thread may take for the rings of a view. A ring takes a millisecond for each node.
+const RING_WAIT_MIN: Duration = Duration::from_secs(1);
+const RING_WAIT_PER_NODE: Duration = Duration::from_millis(5);
 
 /// The times that are saved with the view, so that a restart renews neither the trust in its users
 /// nor expired tickets.
@@ -82,7 +87,7 @@ fn uptime(env: &Env) -> Duration {
 
 /// One immutable state of the cluster, as known to this node.
 pub struct ClusterState {
-    pub cluster: ClusterView,
+    pub cluster: Arc<ClusterView>,
     pub rings: OpenEpochs,
     /// The failure domains of the nodes in `cluster`.
     pub domains: Arc<Domains>,
@@ -192,8 +197,8 @@ impl ViewCache {
             settings,
             audited: Arc::new(view.extensions.get().unwrap_or_default()),
             domains,
-            rings: rings(&view)?,
-            cluster: view,
+            rings: rings(&view, None)?,
+            cluster: Arc::new(view),
             online: BTreeSet::new(),
             offline: BTreeSet::new(),
             groups: LocationCache::default(),
@@ -297,10 +302,16 @@ impl ViewCache {
             return Ok(false);
         }
         let known = self.current();
+        let new = Arc::new(new);
         let rings = if known.cluster.epochs == new.epochs {
             known.rings.clone()
         } else {
-            rings(&new)?
+            let wait = RING_WAIT_MIN + RING_WAIT_PER_NODE * new.nodes.len() as u32;
+            let new = new.clone();
+            let build = move || rings(&new, Some((&known.cluster, &known.rings)));
+            // A hung disk may block all worker threads, and revocations must still arrive.
+            let built = tokio::time::timeout(wait, env.run_blocking(build.clone())).await;
+            built.unwrap_or_else(|_| build())?
         };
         let domains = Arc::new(Domains::of(&new.nodes));
         let settings = settings(&new);
@@ -406,61 +417,6 @@ pub fn initial(cluster: ClusterId, ca: Bytes, peer: &[NodeAddress]) -> ClusterVi
         time: ShardTime(0),
         extensions: Extensions::default(),
     }
-}
-
-/// Replaces the view file with a view that no root leader has confirmed.
-pub async fn save(env: &Env, path: &Path, view: &ClusterView) -> Result<()> {
-    let bytes = encode_with_checksum(view, SavedTimes::default());
-    replace(env.disk.as_ref(), path, bytes).await
-}
-
-/// Encodes the view and the times, preceded by a checksum.
-fn encode_with_checksum(view: &ClusterView, times: SavedTimes) -> Bytes {
-    let body = codec::encode(&(view, times));
-    let sum = blake3::hash(&body);
-    [&sum.as_bytes()[..8], &body].concat().into()
-}
-
-/// Loads the view that an earlier incarnation saved. Returns `None` if it is missing, corrupt or
-/// unreadable: it is only a copy of what other nodes know.
-pub async fn load(env: &Env, data: &Path) -> Result<Option<ClusterView>> {
-    Ok(load_with_times(env, data).await?.map(|(view, _)| view))
-}
-
-/// Like [`load`], with the times that were saved with the view.
-pub async fn load_with_times(env: &Env, data: &Path) -> Result<Option<(ClusterView, SavedTimes)>> {
-    let path = data.join(FILE);
-    let exists = env.disk.exists(&path).await;
-    if !exists.map_err(|e| Error::io("look for", &path, &e))? {
-        return Ok(None);
-    }
-    match read(env, &path)
-        .await
-        .map(|bytes| decode_with_checksum(&bytes))
-    {
-        Ok(Some(view)) => Ok(Some(view)),
-        Ok(None) => {
-            tracing::warn!(path = %path.display(), "the saved cluster view is corrupt");
-            Ok(None)
-        }
-        Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "cannot read the saved cluster view");
-            Ok(None)
-        }
-    }
-}
-
-async fn read(env: &Env, path: &Path) -> std::io::Result<Bytes> {
-    let file = env.disk.open(path, OpenMode::Read).await?;
-    let len = file.len().await?.min(FILE_BYTES_MAX);
-    let len = usize::try_from(len).unwrap_or(usize::MAX);
-    file.read_at(0, len).await
-}
-
-fn decode_with_checksum(bytes: &[u8]) -> Option<(ClusterView, SavedTimes)> {
-    let (sum, body) = bytes.split_at_checked(8)?;
-    let intact = blake3::hash(body).as_bytes()[..8] == *sum;
-    codec::decode(body).ok().filter(|_| intact)
 }
 
 /// Returns the state of a cluster with these nodes, which are all in the ring, for a test. The

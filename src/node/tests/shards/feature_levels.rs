@@ -26,7 +26,7 @@ fn second_node(process: &TestProcess, version: &str, state: NodeState) -> NodeIn
 async fn start_beside(version: &str, state: NodeState) -> TestProcess {
     let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
     let cluster = &process.node.cluster;
-    let mut view = cluster.view().cluster.clone();
+    let mut view = (*cluster.view().cluster).clone();
     view.nodes.push(second_node(&process, version, state));
     view.version += 100;
     cluster.install_view(view).await.unwrap();

@@ -64,7 +64,7 @@ fn one_gc_query_passes_a_barrier_in_each_shard() {
 async fn start_in_large_cluster() -> TestProcess {
     let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
     let cluster = &process.node.cluster;
-    let mut view = cluster.view().cluster.clone();
+    let mut view = (*cluster.view().cluster).clone();
     view.version += 1;
     for node in [2, 3] {
         let mut other = view.nodes[0].clone();

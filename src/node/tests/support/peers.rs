@@ -71,7 +71,7 @@ pub async fn add_peers(process: &TestProcess, service: Arc<dyn Service>) -> Vec<
     let authority = kek.open(CLUSTER, &ca.encrypted).unwrap();
     let validity = Validity::days(env.clock.wall(), 30);
     let listen = "127.0.0.1:0".parse().unwrap();
-    let mut cluster = process.node.cluster.view().cluster.clone();
+    let mut cluster = (*process.node.cluster.view().cluster).clone();
     cluster.version += 1;
     let info = cluster.nodes[0].clone();
     let member = cluster.epochs[0].members[0].clone();
