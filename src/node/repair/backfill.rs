@@ -37,6 +37,7 @@ use crate::repair::all_shards::ALL_SHARDS_QUERY_MAX;
 use crate::repair::backfill::backlog::Backlog;
 use crate::repair::backfill::scan::{BackfillScan, ColocatedShards, ScanBackoff};
 use crate::repair::component::{Repair, UnreadableChunks};
+use crate::repair::reference_filter::ReferenceFilter;
 use crate::repair::topology::ScanTopology;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, Epoch, FragmentId, GroupId};
@@ -219,6 +220,7 @@ impl Repair {
     ) -> Result<()> {
         let began = self.env.clock.now();
         scan.began = began;
+        self.reset_reference_filter();
         let mut failed = None;
         // List a shard's children only after its references, so that a concurrent split is not
         // missed.
@@ -280,6 +282,14 @@ impl Repair {
         self.delete_excess_replicas(topology, scan).await
     }
 
+    fn reset_reference_filter(&self) {
+        let mut salt = [0; 8];
+        self.env.rng.fill(&mut salt);
+        let stored = self.storage.chunk_store().totals().0;
+        let filter = ReferenceFilter::new(stored, u64::from_le_bytes(salt));
+        *self.gc.referenced.lock() = Some(Arc::new(filter));
+    }
+
     fn replace_unreadable_chunks(&self, scan: &mut BackfillScan) {
         let found = Arc::new(UnreadableChunks {
             lost: std::mem::take(&mut scan.lost_chunks),
@@ -320,6 +330,9 @@ impl Repair {
                 .await?;
             from = wanted.next;
             colocated.record(wanted.colocated);
+            if let Some(filter) = self.gc.referenced.lock().clone() {
+                (wanted.chunks.iter()).for_each(|(fragment, _)| filter.add(fragment.chunk));
+            }
             self.check_assigned(wanted.chunks, scan).await?;
             // Only the scan is throttled: copying restores redundancy, and runs at full speed.
             let pause = self.throttle.pause_since(began);

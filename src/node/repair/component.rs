@@ -5,6 +5,7 @@ use crate::cluster::component::Cluster;
 use crate::local::Local;
 use crate::repair::consistency_state::ConsistencyState;
 use crate::repair::progress::BackfillProgress;
+use crate::repair::reference_filter::ReferenceFilter;
 use crate::repair::scrub_jobs::Scrub;
 use crate::repair::shared_pages::SharedPages;
 use crate::repair::stall::GcFailures;
@@ -164,6 +165,8 @@ pub(super) struct GcState {
     /// The chunks that the running cycle has scanned.
     pub progress: Mutex<Option<Progress>>,
     pub failures: Mutex<GcFailures>,
+    /// What the latest backfill scan has found referenced so far; `None`: none has started.
+    pub referenced: Mutex<Option<Arc<ReferenceFilter>>>,
 }
 
 impl GcState {
@@ -175,6 +178,7 @@ impl GcState {
             freed_bytes: Mutex::default(),
             progress: Mutex::default(),
             failures: Mutex::default(),
+            referenced: Mutex::default(),
         }
     }
 

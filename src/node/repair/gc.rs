@@ -7,6 +7,10 @@
 //! chunks, whether it belongs to a current, old or deleted version or to an upload, or is released
 //! and kept only for readers. Removed and merged shards are asked until they are destroyed.
 //!
+//! A routine cycle skips the chunks that the latest backfill scan has found referenced
+//! (`reference_filter`), so its queries grow only with the garbage and the new chunks. A node that is
+//! full, and `dfs gc --now`, skip none.
+//!
 //! The same content with two redundancies is two chunks. A reference keeps all fragments of its
 //! chunk, wherever they are and however few are left.
 //!
@@ -52,23 +56,23 @@
 //!
 //! Memory use: one page of hashes for each node or shard being queried, and the pin table.
 
+mod queries;
+
 use crate::chunk::pins::Pins;
-use crate::peers::ensure_result_count;
-use crate::repair::all_shards::{ShardQueries, query_all_shards};
+use crate::repair::all_shards::query_all_shards;
 use crate::repair::component::Repair;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::{HAVE_HASHES_MAX, RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS, REQUEST_TIMEOUT};
-use dfs_core::types::{ChunkHash, ChunkId, FragmentId, FragmentLayout, GroupId, NodeId};
+use dfs_core::limits::{RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS};
+use dfs_core::types::{ChunkHash, ChunkId, FragmentId, FragmentLayout};
 use dfs_env::worker::{Errors, Progress, RunRequest, Worker};
 use dfs_env::{Clock, ScanThrottle};
-use dfs_proto::{GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences, call};
+use dfs_proto::GC_QUERY_CHUNKS_MAX;
 use dfs_shard::schema::command::CHUNK_PIN_MS;
 use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
 use dfs_store::chunks::{self, ChunkDisks};
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,7 +87,7 @@ const FOLLOW_UPS: [Duration; 3] = [
     GRACE_MIN.saturating_mul(5),
 ];
 const _: () = assert!(GRACE_MIN.as_millis() as u64 > 2 * CHUNK_PIN_MS);
-/// Chunks per query. A page is a little longer if its last hash has several fragments.
+/// Chunks per page. A query has up to one and a half pages. A page is a little longer if its last hash has several fragments.
 const PAGE_CHUNKS: usize = GC_QUERY_CHUNKS_MAX / 2;
 /// Delays between retries of a page whose query failed. A leader change or a write burst must not
 /// abort a cycle that takes hours.
@@ -143,90 +147,6 @@ impl ReferenceSource for Repair {
     }
 }
 
-impl ShardQueries for Repair {
-    fn shards_by_leader(&self) -> BTreeMap<NodeId, Vec<GroupId>> {
-        let mut led: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
-        let down = self.cluster.peers().down();
-        for location in self.cluster.view().groups.iter() {
-            if let Some(node) = location.leader.filter(|node| !down.contains(node))
-                && location.group != GroupId::ROOT
-            {
-                led.entry(node).or_default().push(location.group);
-            }
-        }
-        led
-    }
-
-    fn query_node(
-        &self,
-        node: NodeId,
-        mut shards: Vec<GroupId>,
-        chunks: Vec<ChunkId>,
-    ) -> BoxFuture<'_, Result<ShardReferences>> {
-        Box::pin(async move {
-            if node == self.local.id {
-                return Ok(self.check_led_shards(shards, chunks).await);
-            }
-            shards.truncate(GC_QUERY_SHARDS_MAX);
-            let request = call::ReferencedInShards { shards, chunks };
-            self.cluster
-                .peers()
-                .call(node, request, REQUEST_TIMEOUT)
-                .await
-        })
-    }
-
-    fn query_shard(
-        &self,
-        shard: GroupId,
-        chunks: Vec<ChunkId>,
-    ) -> BoxFuture<'_, Result<ShardReferences>> {
-        Box::pin(async move {
-            let referenced = self.query_shard_references(shard, chunks).await?;
-            // List the children after the query, to include any that were split off in between.
-            let (attached, moved) = self.cluster.child_shards_of(shard).await?;
-            let responded = vec![(shard, [attached, moved].concat())];
-            Ok(ShardReferences {
-                referenced,
-                responded,
-            })
-        })
-    }
-}
-
-impl Repair {
-    /// Returns which of these chunks one shard references.
-    async fn query_shard_references(
-        &self,
-        group: GroupId,
-        chunks: Vec<ChunkId>,
-    ) -> Result<Vec<bool>> {
-        let ask = |part: &[ChunkId]| self.query_reference_batch(group, part.to_vec());
-        let responses = try_join_all(chunks.chunks(HAVE_HASHES_MAX).map(ask)).await?;
-        Ok(responses.concat())
-    }
-
-    /// Sends one request's worth of chunks to a shard, and returns which are referenced.
-    async fn query_reference_batch(
-        &self,
-        group: GroupId,
-        chunks: Vec<ChunkId>,
-    ) -> Result<Vec<bool>> {
-        let asked = chunks.len();
-        let leads = self.replicas.leads(group);
-        let response = if leads {
-            self.check_chunks_referenced(group, chunks).await?
-        } else {
-            let request = call::Referenced { group, chunks };
-            self.cluster
-                .call_leader(group, request, REQUEST_TIMEOUT)
-                .await?
-        };
-        ensure_result_count(&response, asked)?;
-        Ok(response)
-    }
-}
-
 /// One GC cycle.
 struct GcCycle<'a> {
     chunks: &'a Arc<ChunkDisks>,
@@ -235,6 +155,8 @@ struct GcCycle<'a> {
     clock: &'a dyn Clock,
     throttle: &'a ScanThrottle,
     grace: Duration,
+    /// Says which chunks need no query.
+    is_spared: &'a (dyn Fn(ChunkId) -> bool + Sync),
     progress: &'a Mutex<Option<Progress>>,
 }
 
@@ -247,12 +169,15 @@ impl GcCycle<'_> {
         let mut stats = GcStats::default();
         let mut next = Some(first);
         let total = self.chunks.totals().0;
+        let mut candidates = Vec::new();
         while let Some(start) = next {
             let done = stats.scanned;
             *self.progress.lock() = Some(Progress { done, total });
-            *from = start;
+            if candidates.is_empty() {
+                *from = start;
+            }
             let began = self.clock.now();
-            let page = self.chunks.list(start, end, PAGE_CHUNKS).await?;
+            let mut page = self.chunks.list(start, end, PAGE_CHUNKS).await?;
             let last = page.last().filter(|_| page.len() >= PAGE_CHUNKS);
             next = last.and_then(|(fragment, _)| chunks::next_hash(fragment.chunk.hash));
             if next.is_none() && end.is_none() {
@@ -260,21 +185,39 @@ impl GcCycle<'_> {
                 end = Some(first);
             }
             stats.scanned += page.len() as u64;
-            let mut pauses = RETRY_DELAYS_SECONDS.into_iter();
-            while let Err(error) = self.sweep(page.clone(), &mut stats).await {
-                let is_transient = error.code.is_retryable() || error.code == Code::Unavailable;
-                if !is_transient {
-                    // Skip this page: a permanent error such as a corrupt record must not block the
-                    // later pages.
-                    *from = next.unwrap_or(FIRST_HASH);
+            page.retain(|(fragment, _)| !(self.is_spared)(fragment.chunk));
+            candidates.append(&mut page);
+            // Each query costs a log entry in every shard, so pages share one.
+            if next.is_none() || candidates.len() >= PAGE_CHUNKS / 2 {
+                let swept = self.sweep_with_retries(std::mem::take(&mut candidates), &mut stats);
+                if let Err(error) = swept.await {
+                    if !is_transient(&error) {
+                        // A permanent error such as a corrupt record must not block the later pages.
+                        *from = next.unwrap_or(FIRST_HASH);
+                    }
+                    return Err(error);
                 }
-                let pause = pauses.next().filter(|_| is_transient).ok_or(error)?;
-                tokio::time::sleep(Duration::from_secs(pause)).await;
             }
             self.throttle.pause(began).await;
         }
         *from = first;
         Ok(stats)
+    }
+
+    async fn sweep_with_retries(
+        &self,
+        page: Vec<(FragmentId, u64)>,
+        stats: &mut GcStats,
+    ) -> Result<()> {
+        let mut pauses = RETRY_DELAYS_SECONDS.into_iter();
+        while let Err(error) = self.sweep(page.clone(), stats).await {
+            let pause = pauses
+                .next()
+                .filter(|_| is_transient(&error))
+                .ok_or(error)?;
+            tokio::time::sleep(Duration::from_secs(pause)).await;
+        }
+        Ok(())
     }
 
     async fn sweep(&self, page: Vec<(FragmentId, u64)>, stats: &mut GcStats) -> Result<()> {
@@ -314,6 +257,10 @@ impl GcCycle<'_> {
         }
         failed.map_or(Ok(()), Err)
     }
+}
+
+fn is_transient(error: &Error) -> bool {
+    error.code.is_retryable() || error.code == Code::Unavailable
 }
 
 /// Returns the error of a `dfs gc --now` that has left the garbage of some node.
@@ -409,6 +356,10 @@ impl Repair {
     /// Runs one GC cycle from the locked cursor. The caller must be a task that is never cancelled,
     /// or a delete lock could be released before its deletion ends.
     async fn run_gc_cycle(&self, mode: GcMode, from: &mut ChunkHash) -> Result<GcStats> {
+        let may_spare = mode == GcMode::Normal && self.storage.ensure_chunk_space().is_ok();
+        let is_spared = |chunk| {
+            may_spare && (self.gc.referenced.lock().as_ref()).is_some_and(|it| it.spares(chunk))
+        };
         let cycle = GcCycle {
             chunks: self.storage.chunk_store(),
             pins: self.chunks.pins(),
@@ -416,6 +367,7 @@ impl Repair {
             clock: &*self.env.clock,
             throttle: &self.throttle,
             grace: mode.grace(),
+            is_spared: &is_spared,
             progress: &self.gc.progress,
         };
         let first = *from;

@@ -24,6 +24,7 @@ pub(crate) mod gc;
 pub(crate) mod log;
 mod progress;
 pub(crate) mod records;
+mod reference_filter;
 mod references;
 pub(crate) mod scrub;
 mod scrub_jobs;

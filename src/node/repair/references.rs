@@ -15,12 +15,16 @@ use dfs_proto::call::{ListAssigned, ReferencePage};
 use dfs_shard::read;
 use dfs_shard::state::transactions::prepared_chunks;
 use futures::{FutureExt, StreamExt, stream};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Maximum number of references scanned for one request.
 const SCANNED_REFERENCES_MAX: u32 = 20_000;
+
+/// A response takes no further page after this time.
+const JOINED_PAGES_WITHIN: Duration = Duration::from_secs(1);
 
 /// A colocated shard that is not ready within this time is left out of a response and queried
 /// separately.
@@ -90,7 +94,8 @@ impl Repair {
         }
     }
 
-    /// Lists the fragments of referenced chunks that belong on a node in the given epoch.
+    /// Lists the fragments of referenced chunks that belong on a node in the given epoch. In a large
+    /// cluster a page has few of them, so the response joins pages.
     pub(crate) async fn list_assigned(
         &self,
         requester: NodeId,
@@ -116,18 +121,32 @@ impl Repair {
             let why = format!("this node considers node {requester} offline");
             return Err(Error::new(Code::Busy, why));
         }
-        let key = PageKey {
-            group,
-            from,
-            limit,
-            view: view.cluster.version,
-            topology: ScanTopology::of(&view),
+        let arrived = self.env.clock.now();
+        let page_from = async |from| {
+            let key = PageKey {
+                group,
+                from,
+                limit,
+                view: view.cluster.version,
+                topology: ScanTopology::of(&view),
+            };
+            let scan = Box::pin(self.scan_page(view.clone(), group, from, limit));
+            let now = self.env.clock.now();
+            let age = Duration::from_millis(age_ms) + now.saturating_sub(arrived);
+            self.shared_pages.get(key, requester, now, age, scan).await
         };
-        let scan = Box::pin(self.scan_page(view, group, from, limit));
-        let age = Duration::from_millis(age_ms);
-        self.shared_pages
-            .get(key, requester, self.env.clock.now(), age, scan)
-            .await
+        let mut joined = page_from(from).await?;
+        while let Some(next) = joined.next
+            && joined.chunks.len() < limit.min(SCANNED_REFERENCES_MAX) as usize / 2
+            && self.env.clock.now() < arrived + JOINED_PAGES_WITHIN
+        {
+            let mut page = page_from(next).await?;
+            joined.chunks.append(&mut page.chunks);
+            joined.next = page.next;
+            let still_covered = BTreeSet::from_iter(page.colocated);
+            joined.colocated.retain(|it| still_covered.contains(it));
+        }
+        Ok(joined)
     }
 
     /// Scans one page of a shard's references. It also covers the other shards that this node leads

@@ -31,7 +31,7 @@ pub enum BulkRequest {
     ListAssigned {
         group: GroupId,
         from: ChunkHash,
-        /// Maximum number of references to scan.
+        /// References in a page. A response joins pages until it has half as many fragments.
         limit: u32,
         epoch: Epoch,
         /// The receiver may reuse a scan for another node that began at most this long ago.

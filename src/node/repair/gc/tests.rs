@@ -33,6 +33,7 @@ struct Fixture {
     pins: Arc<Pins>,
     shard: Mutex<TestShard>,
     random: AtomicU64,
+    queries: AtomicU64,
 }
 
 impl Fixture {
@@ -48,6 +49,7 @@ impl Fixture {
             pins: Pins::new(env.clock.clone()),
             shard: Mutex::new(TestShard::default()),
             random: AtomicU64::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1),
+            queries: AtomicU64::new(0),
             handles,
         })
     }
@@ -80,6 +82,15 @@ impl Fixture {
     }
 
     async fn gc_from(&self, from: &mut ChunkHash, grace: Duration) -> Result<GcStats> {
+        self.gc_sparing(from, grace, &|_| false).await
+    }
+
+    async fn gc_sparing(
+        &self,
+        from: &mut ChunkHash,
+        grace: Duration,
+        is_spared: &(dyn Fn(ChunkId) -> bool + Sync),
+    ) -> Result<GcStats> {
         let cycle = GcCycle {
             chunks: &self.chunks,
             pins: &self.pins,
@@ -87,6 +98,7 @@ impl Fixture {
             clock: &*self.clock,
             throttle: &ScanThrottle::new(self.clock.clone(), || 100),
             grace,
+            is_spared,
             progress: &Mutex::default(),
         };
         cycle.run(from).await
@@ -191,6 +203,7 @@ impl Fixture {
 impl ReferenceSource for Fixture {
     fn query_references(&self, chunks: Vec<ChunkId>) -> BoxFuture<'_, Result<Vec<bool>>> {
         Box::pin(async move {
+            self.queries.fetch_add(1, Ordering::Relaxed);
             self.pause().await;
             let known = read::are_referenced(&self.shard.lock().keyspace, &chunks)?;
             // Delay the response, so that it may be outdated on arrival.
@@ -267,6 +280,30 @@ async fn no_referenced_chunk_is_lost_in_any_interleaving() {
     // Every kind of outcome occurred.
     let counts = format!("{removed} removed, {committed} committed, {rejected} rejected");
     assert!(removed > 50 && committed > 500 && rejected > 50, "{counts}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn spared_chunks_are_kept_and_the_others_share_one_query() {
+    let fixture = Fixture::new(1).await;
+    for content in 0..CONTENTS {
+        fixture.put_chunk(&bytes_of(content)).await;
+    }
+    assert!(fixture.commit(0, &bytes_of(0)).await);
+    tokio::time::sleep(SHORT_GRACE).await;
+    let collect = async |spared: std::ops::Range<u64>| {
+        let spared = Vec::from_iter(spared.map(|it| ChunkHash::of(&bytes_of(it))));
+        let is_spared = |chunk: ChunkId| spared.contains(&chunk.hash);
+        // The cycle wraps around, and so lists two pages.
+        let mut from = ChunkHash([0x80; 32]);
+        let stats = fixture.gc_sparing(&mut from, NO_GRACE, &is_spared).await;
+        (
+            stats.unwrap().removed,
+            fixture.queries.swap(0, Ordering::Relaxed),
+        )
+    };
+    assert_eq!(collect(0..CONTENTS).await, (0, 0));
+    assert_eq!(collect(5..10).await, (CONTENTS - 6, 1));
+    fixture.check().await;
 }
 
 #[tokio::test(start_paused = true)]
