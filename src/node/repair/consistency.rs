@@ -25,6 +25,7 @@ use dfs_proto::call;
 use dfs_raft::RaftGroup;
 use dfs_store::meta::snapshot::StateHasher;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 const HASH_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long a replica may take to reach the position.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Attempts at a comparison for `dfs fsck`, and the pause between them. A voter may have just started.
+const REQUESTED_ATTEMPTS_MAX: u32 = 5;
+const REQUESTED_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How often a leader looks for a quorum without the replicas that differ.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const QUORUM_CHECKS_MAX: u32 = 50;
@@ -187,20 +191,49 @@ impl Repair {
     }
 
     /// Describes the differences between the voters of a group that this node leads, and has the
-    /// worker act on them. `idle_at` is an index that the group had applied a while ago.
-    pub(crate) async fn find_differences(&self, group: GroupId, idle_at: LogIndex) -> Vec<String> {
-        let raft = self.replicas.raft(group);
-        let is_idle = raft.is_some_and(|it| it.status().last == idle_at.0);
-        let (voters, index, how) = match self.compare_voters(group, is_idle, |_| ()).await {
-            Ok((index, Verdict::Diverged(voters))) => (voters, index, "those of a majority"),
-            Ok((index, Verdict::NoMajority(voters))) => (voters, index, "those of another replica"),
-            Ok((_, Verdict::Equal | Verdict::Incomplete)) | Err(_) => return Vec::new(),
+    /// worker act on them. With `needs_all`, it also says if they cannot all be compared. `idle_at` is an
+    /// index that the group had applied a while ago.
+    ///
+    /// # Errors
+    /// `redirect` or `busy` if the leader or the members change meanwhile.
+    pub(crate) async fn find_differences(
+        &self,
+        group: GroupId,
+        idle_at: LogIndex,
+        needs_all: bool,
+    ) -> Result<Vec<String>> {
+        let raft = self.replicas.ensure_leader(group)?;
+        let mut is_idle = raft.status().last == idle_at.0;
+        let missing = Mutex::new(None);
+        let mut attempts_left = REQUESTED_ATTEMPTS_MAX;
+        let (voters, index, how) = loop {
+            attempts_left -= 1;
+            let on_missing = |error: &Error| *missing.lock() = Some(error.clone());
+            match self.compare_voters(group, is_idle, on_missing).await {
+                Ok((index, Verdict::Diverged(all))) => break (all, index, "those of a majority"),
+                Ok((index, Verdict::NoMajority(all))) => {
+                    break (all, index, "those of another replica");
+                }
+                Ok((_, Verdict::Equal)) => return Ok(Vec::new()),
+                _ if !needs_all || raft.members().voters.len() < 2 => return Ok(Vec::new()),
+                Err(error) if attempts_left == 0 || error.code != Code::Busy => return Err(error),
+                Ok((_, Verdict::Incomplete)) if attempts_left == 0 => {
+                    let why = missing.lock().take().map(|error| error.message);
+                    let why = why.unwrap_or_else(|| "its members are changing".into());
+                    return Ok(vec![format!(
+                        "group {group}: its replicas could not all be compared ({why})"
+                    )]);
+                }
+                Ok(_) | Err(_) => {}
+            }
+            is_idle = false;
+            tokio::time::sleep(REQUESTED_RETRY_PAUSE).await;
         };
         self.consistency.requested.lock().insert(group);
         let describe = |(_, node): Voter| {
             format!("node {node}, group {group}: its records at entry {index} differ from {how}")
         };
-        voters.into_iter().map(describe).collect()
+        Ok(voters.into_iter().map(describe).collect())
     }
 
     /// Compares the voters, and returns the index at which it did. Without `is_idle`, it proposes a

@@ -147,7 +147,12 @@ impl Repair {
     }
 
     /// Checks the records of a group's other voters, and adds the problems to the report.
-    pub(crate) async fn check_follower_records(&self, group: GroupId, report: &mut FsckReport) {
+    /// Returns whether they have all responded.
+    pub(crate) async fn check_follower_records(
+        &self,
+        group: GroupId,
+        report: &mut FsckReport,
+    ) -> bool {
         let members = self.replicas.raft(group).map(|raft| raft.members());
         let voters = members.into_iter().flat_map(|members| members.voters);
         let nodes = voters
@@ -162,7 +167,9 @@ impl Repair {
                 .await;
             (node, checked)
         });
-        for (node, checked) in join_all(checks).await {
+        let checks = join_all(checks).await;
+        let all_responded = checks.iter().all(|(_, checked)| checked.is_ok());
+        for (node, checked) in checks {
             let problems = match checked {
                 Ok(checked) => checked.report.problems,
                 Err(error) => vec![format!("its records could not be checked ({error})")],
@@ -171,6 +178,7 @@ impl Repair {
             let labelled = labelled.map(|problem| format!("node {node}, group {group}: {problem}"));
             report.problems.extend(labelled);
         }
+        all_responded
     }
 
     /// Repairs a corrupt replica, or marks it for replacement.

@@ -247,9 +247,12 @@ impl Status {
     async fn fsck_records(&self, shard: GroupId, chunks: bool, found: &mut FsckPart) -> Result<()> {
         let own = self.repair.check_records(shard).await?;
         let mut report = own.report;
-        self.repair.check_follower_records(shard, &mut report).await;
-        let differences = Box::pin(self.repair.find_differences(shard, own.applied));
-        report.problems.extend(differences.await);
+        let all_responded = self.repair.check_follower_records(shard, &mut report).await;
+        let differences = Box::pin(
+            self.repair
+                .find_differences(shard, own.applied, all_responded),
+        );
+        report.problems.extend(differences.await?);
         report.chunks = 0;
         report.chunk_bytes = 0;
         found.add(FsckPart { report, omitted: 0 });
