@@ -186,6 +186,13 @@ impl Placement {
             }
             None => return Ok(false),
         };
+        if let MemberChange::ChangeVoters(voters) = &step
+            && requested.is_empty()
+            && !members.joint
+        {
+            let leaving = (replicas.iter()).filter(|it| !it.broken && !voters.contains(&it.id));
+            self.ensure_none_differs(group, leaving.map(|it| it.node))?;
+        }
         let change = step.to_string();
         self.apply_member_change(group, raft, &replicas, step)
             .await?;
