@@ -2,15 +2,24 @@
 //!
 //! An entry has a fixed cost of about several requests. A shard that is the only busy one pipelines
 //! several entries: one is synced while the next is batched. If many shards of a node are busy,
-//! each has one entry in flight, and the requests that arrive meanwhile share the next.
+//! each has one entry in flight, and the requests that arrive meanwhile share the next. That entry also
+//! lingers for the clients of the previous one, which would otherwise always miss it. PostgreSQL's
+//! `commit_delay` and `commit_siblings` do the same.
 
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// The in-flight entries of one shard, and those of the node for each of its Raft threads. More would
 /// only make the entries smaller.
 const PIPELINE_DEPTH: usize = 3;
+/// An entry lingers for as long as the previous one took, within these bounds. Timers are no finer
+/// than the lower one.
+const LINGER_MIN: Duration = Duration::from_millis(1);
+const LINGER_MAX: Duration = Duration::from_millis(6);
 
 /// The in-flight entries of all shards that this node leads.
 #[derive(Clone)]
@@ -18,6 +27,8 @@ pub struct NodeInFlight {
     entries: Arc<AtomicUsize>,
     /// A shard may add to its in-flight entries only while `entries` is below this.
     entries_max: usize,
+    /// An entry lingers only while other shards have this many in flight.
+    siblings_min: usize,
 }
 
 impl NodeInFlight {
@@ -25,6 +36,7 @@ impl NodeInFlight {
         NodeInFlight {
             entries: Arc::default(),
             entries_max: PIPELINE_DEPTH * raft_threads,
+            siblings_min: raft_threads,
         }
     }
 }
@@ -34,6 +46,8 @@ pub struct InFlight {
     all: NodeInFlight,
     own: AtomicUsize,
     completed: Notify,
+    /// When the latest entry completed, and how long it took; `None` if it had only one caller.
+    latest: Mutex<Option<(Instant, Duration)>>,
 }
 
 impl InFlight {
@@ -42,6 +56,7 @@ impl InFlight {
             all,
             own: AtomicUsize::new(0),
             completed: Notify::new(),
+            latest: Mutex::default(),
         })
     }
 
@@ -55,7 +70,27 @@ impl InFlight {
         }
         self.own.fetch_add(1, Ordering::AcqRel);
         self.all.entries.fetch_add(1, Ordering::AcqRel);
-        InFlightPermit(self.clone())
+        let permit = InFlightPermit {
+            shard: self.clone(),
+            shared_since: None,
+        };
+        if let Some(until) = self.lingers_until() {
+            tokio::time::sleep_until(until).await;
+        }
+        permit
+    }
+
+    /// Returns until when the entry that was just admitted waits for more requests.
+    fn lingers_until(&self) -> Option<Instant> {
+        let (completed_at, took) = (*self.latest.lock())?;
+        let linger = took.min(LINGER_MAX);
+        let until = completed_at + linger;
+        (self.has_siblings() && linger >= LINGER_MIN && until > Instant::now()).then_some(until)
+    }
+
+    fn has_siblings(&self) -> bool {
+        let all = self.all.entries.load(Ordering::Acquire);
+        all >= self.own.load(Ordering::Acquire) + self.all.siblings_min
     }
 
     fn is_full(&self) -> bool {
@@ -66,21 +101,32 @@ impl InFlight {
 }
 
 /// Counts one entry as in flight until dropped.
-pub struct InFlightPermit(Arc<InFlight>);
+pub struct InFlightPermit {
+    shard: Arc<InFlight>,
+    /// When it was proposed, if it has several callers.
+    shared_since: Option<Instant>,
+}
 
 impl InFlightPermit {
+    /// Notes that the entry is proposed now. A lone caller gains nothing from lingering.
+    pub fn set_callers(&mut self, callers: usize) {
+        self.shared_since = (callers > 1).then(Instant::now);
+    }
+
     /// Returns true if the node has other entries in flight.
     pub fn has_others_in_flight(&self) -> bool {
-        self.0.all.entries.load(Ordering::Acquire) > 1
+        self.shard.all.entries.load(Ordering::Acquire) > 1
     }
 }
 
 impl Drop for InFlightPermit {
     fn drop(&mut self) {
-        self.0.all.entries.fetch_sub(1, Ordering::AcqRel);
-        self.0.own.fetch_sub(1, Ordering::AcqRel);
+        let now = Instant::now();
+        *self.shard.latest.lock() = self.shared_since.map(|since| (now, now - since));
+        self.shard.all.entries.fetch_sub(1, Ordering::AcqRel);
+        self.shard.own.fetch_sub(1, Ordering::AcqRel);
         // If no task is waiting, the notification is stored for the next waiter.
-        self.0.completed.notify_one();
+        self.shard.completed.notify_one();
     }
 }
 
@@ -114,6 +160,33 @@ mod tests {
 
         permits.clear();
         assert_eq!(all.entries.load(Ordering::Relaxed), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_entry_lingers_only_after_a_slow_shared_one_and_beside_other_busy_shards() {
+        let ms = Duration::from_millis;
+        let cases = [
+            (0, 2, 4, 0),
+            (1, 1, 4, 0),
+            (1, 2, 0, 0),
+            (1, 2, 4, 4),
+            (1, 2, 900, 6),
+        ];
+        for (siblings, callers, took, lingers) in cases {
+            let all = NodeInFlight::new(1);
+            let mut others = Vec::new();
+            for _ in 0..siblings {
+                others.push(InFlight::new(all.clone()).acquire().await);
+            }
+            let shard = InFlight::new(all);
+            let mut previous = shard.acquire().await;
+            previous.set_callers(callers);
+            tokio::time::sleep(ms(took)).await;
+            drop(previous);
+            let began = Instant::now();
+            let _next = shard.acquire().await;
+            assert_eq!(began.elapsed(), ms(lingers), "{siblings}, {took} ms");
+        }
     }
 
     #[tokio::test]

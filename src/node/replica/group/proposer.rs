@@ -288,7 +288,7 @@ async fn batch_loop(
         }) else {
             return;
         };
-        let entry = in_flight.acquire().await;
+        let mut entry = in_flight.acquire().await;
         if entry.has_others_in_flight() {
             for _ in 0..YIELDS {
                 tokio::task::yield_now().await;
@@ -318,6 +318,7 @@ async fn batch_loop(
             dequeue();
             continue;
         }
+        entry.set_callers(batch.requests.len());
         let raft = raft.clone();
         let wall = env.clock.wall().into();
         let proposal = Proposal {
