@@ -87,6 +87,21 @@ fn write(
     cluster.world.network.now() - began
 }
 
+/// Keeps the commit off a slow node's link. That drops most packets while it is full, so a commit through
+/// it takes a random time.
+fn lead_elsewhere(cluster: &mut SimCluster, slow: usize) {
+    let transfer = admin::TransferShard {
+        shard: GroupId::FIRST,
+        to: NodeId(2),
+    };
+    if cluster.is_leader(slow) {
+        run_client(cluster, |connector| async move {
+            let client = connector.connect().await;
+            client.admin().call(transfer).await.unwrap();
+        });
+    }
+}
+
 /// Returns the bytes that each node has sent.
 fn sent(cluster: &SimCluster) -> [u64; NODES] {
     std::array::from_fn(|node| cluster.world.network.carried_bytes(node))
@@ -113,17 +128,7 @@ fn no_node_sends_a_chunk_twice() {
 fn a_slow_node_anywhere_in_the_chain_does_not_delay_a_write() {
     for slow in 0..NODES {
         let mut cluster = formed();
-        // The link drops most packets while it is full, so a commit through it takes a random time.
-        let transfer = admin::TransferShard {
-            shard: GroupId::FIRST,
-            to: NodeId(2),
-        };
-        if cluster.is_leader(slow) {
-            run_client(&mut cluster, |connector| async move {
-                let client = connector.connect().await;
-                client.admin().call(transfer).await.unwrap();
-            });
-        }
+        lead_elsewhere(&mut cluster, slow);
         // The chunk takes 20 s on this link.
         limit(&cluster, HostLink::Down(slow), 200_000);
         let time = write(&mut cluster, CHUNK_BYTES, |_| {});
@@ -137,6 +142,7 @@ fn a_slow_node_anywhere_in_the_chain_does_not_delay_a_write() {
 fn a_write_goes_around_any_node_that_becomes_slow_midway() {
     for slow in 0..NODES {
         let mut cluster = formed();
+        lead_elsewhere(&mut cluster, slow);
         limit(&cluster, HostLink::Up(CLIENT), 4_000_000);
         let time = write(&mut cluster, CHUNK_BYTES, |cluster| {
             pass(cluster, SECOND / 3);
