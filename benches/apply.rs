@@ -65,7 +65,7 @@ impl Node {
         let (_, view) = self.store.replica_view(GROUP).unwrap().unwrap();
         let mut batch = WriteBatch::new(&view).unwrap();
         black_box(apply(&mut batch, command).unwrap());
-        let changes = batch.finish();
+        let changes = batch.finish().unwrap();
         drop(view);
         let applied = self.next();
         self.store

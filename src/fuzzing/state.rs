@@ -79,7 +79,7 @@ pub(crate) fn sample_shard() -> &'static MemoryKeyspace {
         let applied = dfs_shard::apply(&mut batch, &proposal(1, vec![first], vec![pin()]));
         let applied = applied.expect("an intact shard");
         assert!(applied.requests[0].iter().all(Result::is_ok), "{applied:?}");
-        let changes = batch.finish();
+        let changes = batch.finish().expect("an intact shard");
         keyspace.write(changes);
         keyspace
     })
@@ -142,7 +142,7 @@ pub(crate) fn commands(bytes: &[u8]) {
             }
             (Err(error), _) => panic!("{command:?} stops the replica: {error}"),
         }
-        let changes = batch.finish();
+        let changes = batch.finish().expect("an intact shard");
         keyspace.write(changes);
     }
     let report = dfs_shard::check::check(&keyspace).expect("the header is intact");
@@ -246,6 +246,7 @@ fn batch_steps(tokens: Vec<LockToken>) -> Vec<TxnStep> {
             .collect(),
         not_empty: Default::default(),
         tokens,
+        piece: None,
     };
     // The transaction gets one of the shard's next ids.
     let next = read::header(sample_shard())

@@ -77,7 +77,7 @@ fn apply(keyspace: &mut MemoryKeyspace, seq: u64, wall: Timestamp, ops: Vec<Op>)
     });
     let mut batch = dfs_shard::WriteBatch::new(&*keyspace).expect("the header is intact");
     let output = dfs_shard::apply(&mut batch, &command).expect("no request stops the replica");
-    let changes = batch.finish();
+    let changes = batch.finish().expect("an intact shard");
     keyspace.write(changes);
     output.requests.concat()
 }

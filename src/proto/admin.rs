@@ -120,10 +120,11 @@ pub enum AdminRequest {
         path: DfsPath,
         at: Name,
     },
-    /// Merges the empty range that owns the name `at` into its parent shard.
+    /// Merges the range that owns the name `at` into its parent shard.
     MergeRange {
         path: DfsPath,
         at: Name,
+        require_empty: bool,
     },
     /// Registers a join secret. Succeeds if it is registered.
     AddJoinSecret(ProofKey),

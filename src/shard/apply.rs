@@ -92,8 +92,11 @@ fn run_command(batch: &mut WriteBatch<'_>, command: &Command) -> Result<ApplyOut
         Command::Merge(merge) => {
             change_boundary(batch, merge.time, |batch| merge::merge(batch, merge))
         }
-        Command::SplitRange(split, names) => change_boundary(batch, split.time, |batch| {
-            split_range::split(batch, split, names)
+        Command::CountRange(time, names) => {
+            change_boundary(batch, *time, |batch| split_range::begin_count(batch, names))
+        }
+        Command::SplitRange(split, counted) => change_boundary(batch, split.time, |batch| {
+            split_range::split(batch, split, counted)
         }),
         Command::MergeRange(merge) => {
             change_boundary(batch, merge.time, |batch| merge_range::merge(batch, merge))

@@ -110,7 +110,7 @@ impl TestShard {
     pub fn command(&mut self, command: &Command) -> ApplyOutput {
         let mut batch = WriteBatch::new(&self.keyspace).unwrap();
         let applied = apply(&mut batch, command).unwrap();
-        let changes = batch.finish();
+        let changes = batch.finish().expect("an intact shard");
         assert!(
             changes.windows(2).all(|pair| pair[0].0 < pair[1].0),
             "changes are in key order"
@@ -266,7 +266,7 @@ impl TestShard {
             wall: self.wall(),
         };
         entries::update_dir(&mut batch, stamp, inode, record).unwrap();
-        let changes = batch.finish();
+        let changes = batch.finish().expect("an intact shard");
         self.keyspace.write(changes);
         self.check();
     }

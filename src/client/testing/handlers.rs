@@ -436,7 +436,7 @@ impl State {
         let command = self.shard.proposal(requests, tasks);
         let mut batch = WriteBatch::new(&self.shard.keyspace).unwrap();
         let applied = apply(&mut batch, &command).unwrap();
-        let changes = batch.finish();
+        let changes = batch.finish().expect("an intact shard");
         self.shard.keyspace.write(changes);
         applied
     }

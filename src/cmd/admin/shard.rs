@@ -79,9 +79,12 @@ enum Verb {
         /// Root directory of the shard
         #[arg(value_name = "PATH", value_parser = paths::remote())]
         path: String,
-        /// Merge the name range that has NAME; it must be empty, without trash, locks or snapshots
+        /// Merge the name range that has NAME; it must be empty, and have no locks or snapshots
         #[arg(long, value_name = "NAME")]
         at: Option<String>,
+        /// Also merge a name range that has entries, under the limits for a shard
+        #[arg(long, requires = "at")]
+        with_entries: bool,
         #[command(flatten)]
         confirm: ConfirmFlags,
     },
@@ -141,17 +144,24 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         Verb::Merge {
             path,
             at: Some(at),
+            with_entries,
             confirm,
         } => {
             let path = DfsPath::parse(&path)?;
             let at = Name::parse(&at)?;
             if confirm.shows_action() {
-                let action = describe_range_merge(&client.admin().shards().await?, &path, &at)?;
+                let shards = client.admin().shards().await?;
+                let action = describe_range_merge(&shards, &path, &at, with_entries)?;
                 if !confirm.allow(cx, &action).await? {
                     return Ok(());
                 }
             }
-            client.admin().call(admin::MergeRange { path, at }).await?
+            let request = admin::MergeRange {
+                path,
+                at,
+                require_empty: !with_entries,
+            };
+            client.admin().call(request).await?
         }
         Verb::Merge { path, confirm, .. } => {
             let path = DfsPath::parse(&path)?;
@@ -214,19 +224,25 @@ fn describe_merge(shards: &[GroupInfo], path: &DfsPath) -> Result<String> {
 }
 
 /// Like [`describe_merge`], for the range of a directory that has a name.
-fn describe_range_merge(shards: &[GroupInfo], dir: &DfsPath, at: &Name) -> Result<String> {
+fn describe_range_merge(
+    shards: &[GroupInfo],
+    dir: &DfsPath,
+    at: &Name,
+    with_entries: bool,
+) -> Result<String> {
     let map = ShardMap::from_iter(shards.iter().map(|it| &it.prefix).zip(0_usize..));
     let owner = map
         .get(RouteKey::position(dir, at.as_bytes()))
         .map(|index| &shards[index]);
     match owner.filter(|it| it.prefix != dir.as_str() && dir_of(&it.prefix) == dir.as_str()) {
         None => Err(Error::not_found(format!("no name range has {at}")).at(dir)),
-        Some(range) if range.entries > 0 => {
+        Some(range) if range.entries > 0 && !with_entries => {
             Err(Error::new(Code::NotEmpty, format!("the range at {at} is not empty")).at(dir))
         }
         Some(range) => Ok(format!(
-            "merge the empty shard {} ({dir} at {at}) into its parent, unless it has trash, locks or snapshots",
-            range.group
+            "merge shard {} ({dir} at {at}) with its {} into its parent, unless it has locks or snapshots",
+            range.group,
+            Count(range.entries, "entry", "entries")
         )),
     }
 }

@@ -324,7 +324,7 @@ pub enum Reason {
     /// The request needs all entries of a directory in one shard.
     DirDivided,
     RangeTooLarge,
-    /// An empty name range has trash, locks or snapshots, or its parent has too many segments.
+    /// A name range has locks or snapshots, or its parent has too many segments.
     RangeInUse,
 
     // --- versioning ---

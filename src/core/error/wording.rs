@@ -223,7 +223,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::SeparatesLinks => "a file has hard links both inside and outside the range",
         R::RangeTooLarge => "the range has too many names for one split",
         R::RangeInUse => {
-            "the range still has trash, locks or snapshots, or its parent has too many separate intervals"
+            "the range has locks or snapshots, or its parent has too many separate intervals"
         }
         R::HasMovedLocks => "a file with advisory locks has recently been moved out of it",
         R::RangeLocked { holder, .. } => {
@@ -412,7 +412,7 @@ fn hint(reason: Reason) -> Option<String> {
         R::SeparatesLinks => "split at another name, or replace those links with copies",
         R::RangeTooLarge => "split at a later name first",
         R::RangeInUse => {
-            "try again once the trash has expired; an unused range is merged automatically"
+            "try again once they are gone; a small, unused range is merged automatically"
         }
         R::HasMovedLocks => "try again after the TTL of those locks",
         R::LeaseLost => "lock it again, and read it again before you change it",

@@ -28,6 +28,9 @@ const COOLDOWN: Duration = Duration::from_secs(60);
 /// Cooldown for an unchanged shard whose merge was rejected. It is long because each attempt
 /// freezes the shard.
 const FAILED_MERGE_COOLDOWN: Duration = Duration::from_secs(24 * 3_600);
+/// A shard is merged only if it is this many times smaller than one that is split. A split leaves halves,
+/// which must not be merged again.
+const MERGE_MARGIN: u64 = 3;
 
 /// The reason to split or merge a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +99,10 @@ impl ShardState {
             return None;
         }
         let idle_for = self.idle_since.map(|since| now.saturating_sub(since));
+        let is_far_below_split =
+            thresholds.entries == 0 || entries <= thresholds.entries / MERGE_MARGIN;
         if entries <= thresholds.merge_entries
+            && is_far_below_split
             && idle_for.is_some_and(|long| long >= thresholds.merge_after)
         {
             return (thresholds.merge_entries > 0).then_some(Trigger::Idle);
@@ -251,22 +257,31 @@ impl Placement {
         {
             return Ok(());
         }
-        if shard.applied_header()?.names.is_some() {
-            if shard.machine.prefix().is_some() && merge_range::is_unused(&shard.machine.view()?)? {
-                self.coordinator.merge_range(shard.id, ADMIN_UID).await?;
-            }
-            return Ok(());
-        }
+        // Skip a shard with children: the attempt would freeze them and then be rejected.
         let has_children = dfs_shard::txn::merge::has_children(&shard.machine.view()?)?;
-        let path = match shard.machine.prefix() {
-            // Skip a shard with children: the attempt would freeze them and then be rejected.
-            Some(prefix) if shard.id != GroupId::FIRST && !has_children => DfsPath::parse(&prefix)?,
-            _ => return Ok(()),
+        let Some(prefix) = shard.machine.prefix() else {
+            return Ok(());
         };
-        if state.is_in_merge_cooldown(revision()?, now) {
+        if shard.id == GroupId::FIRST
+            || has_children
+            || state.is_in_merge_cooldown(revision()?, now)
+        {
             return Ok(());
         }
-        let merged = self.coordinator.merge_shard(path, ADMIN_UID).await;
+        let merged = if shard.applied_header()?.names.is_none() {
+            (self
+                .coordinator
+                .merge_shard(DfsPath::parse(&prefix)?, ADMIN_UID))
+            .await
+        } else if shard.applied_header()?.deletions <= self.split_thresholds().merge_entries
+            && merge_range::is_mergeable(&shard.machine.view()?)?
+        {
+            self.coordinator
+                .merge_range(shard.id, false, ADMIN_UID)
+                .await
+        } else {
+            return Ok(());
+        };
         if matches!(&merged, Err(error) if error.code == Code::Conflict) {
             state.failed_merge = Some((revision()?, self.env.clock.now() + FAILED_MERGE_COOLDOWN));
         }
@@ -355,6 +370,19 @@ mod tests {
                 "at {at}"
             );
         }
+    }
+
+    #[test]
+    fn the_half_of_a_split_is_not_merged_whatever_the_thresholds() {
+        let thresholds = SplitThresholds {
+            merge_entries: 999,
+            ..THRESHOLDS
+        };
+        let mut state = ShardState::default();
+        state.evaluate(thresholds, 0, 500, second(0));
+        assert_eq!(state.evaluate(thresholds, 0, 500, second(99)), None);
+        let small = state.evaluate(thresholds, 0, 333, second(99));
+        assert_eq!(small, Some(Trigger::Idle));
     }
 
     #[test]

@@ -113,9 +113,18 @@ impl Node {
                     .await
                     .map(AdminResponse::SplitOff)
             }
-            AdminRequest::MergeRange { path, at } => {
-                let shard =
-                    Box::pin(self.coordinator.merge_range_at(&path, &at, caller.uid)).await?;
+            AdminRequest::MergeRange {
+                path,
+                at,
+                require_empty,
+            } => {
+                let shard = Box::pin(self.coordinator.merge_range_at(
+                    &path,
+                    &at,
+                    require_empty,
+                    caller.uid,
+                ))
+                .await?;
                 Ok(AdminResponse::Done(format!(
                     "merged shard {shard} ({path} at {at}) into its parent shard"
                 )))

@@ -150,6 +150,15 @@ fn a_pinned_read_survives_a_merge() {
 }
 
 #[test]
+fn a_pinned_read_survives_the_split_and_the_merge_of_its_range() {
+    assert_pin_holds(16, async |ann| {
+        ann.split_range("/a/d").await;
+        ann.merge_range("/a/d").await;
+        ann.change(purge(FILE)).await;
+    });
+}
+
+#[test]
 fn a_pinned_read_survives_the_removal_of_its_shard() {
     assert_pin_holds(5, async |ann| {
         ann.change(remove("/a", Removal::Tree)).await;
@@ -393,14 +402,25 @@ fn a_renewal_checks_permission_after_any_moves_between_shards() {
 /// The old path then leads to the first shard, where the merge looks like a removal.
 #[test]
 fn a_renewal_checks_permission_after_a_merge_and_a_rename_of_the_parent_shard() {
+    assert_renewal_follows_merge(
+        async |ann| _ = ann.split("/a/d").await,
+        async |ann| ann.merge("/a/d").await,
+    );
+    assert_renewal_follows_merge(
+        async |ann| ann.split_range("/a/d").await,
+        async |ann| ann.merge_range("/a/d").await,
+    );
+}
+
+fn assert_renewal_follows_merge(split: impl AsyncFnOnce(&User), merge: impl AsyncFnOnce(&User)) {
     run(async {
         let mut ann = start(15).await;
-        ann.split("/a/d").await;
+        split(&ann).await;
         let (read, ticket) = opened_by_bob(&mut ann).await;
         let owner = std::mem::replace(&mut ann.caller, bob());
         read.try_pin(&ann, false).await.unwrap();
         ann.caller = owner;
-        ann.merge("/a/d").await;
+        merge(&ann).await;
         let renewed = renewal_after(&mut ann, &ticket, vec![rename("/a", "/c")]).await;
         assert_eq!(renewed.unwrap().1.right.path, path("/c/d/f"));
         let denied = renewal_after(&mut ann, &ticket, vec![chmod("/c/d/f", 0o600)]).await;

@@ -53,7 +53,7 @@ calls! {
     SplitShard(path: DfsPath) -> GroupId { SplitOff(shard) => shard }
     MergeShard(path: DfsPath) -> String { Done(text) => text }
     SplitRange { path: DfsPath, at: Name } -> GroupId { SplitOff(shard) => shard }
-    MergeRange { path: DfsPath, at: Name } -> String { Done(text) => text }
+    MergeRange { path: DfsPath, at: Name, require_empty: bool } -> String { Done(text) => text }
     TransferShard { shard: GroupId, to: NodeId } -> String { Done(text) => text }
     /// Returns `None` while the move is in progress.
     MoveShard { shard: GroupId, to: Vec<NodeId>, first: bool } -> Option<String> {

@@ -9,5 +9,5 @@ pub enum RangeChange {
     /// Splits off the names of this directory from this one on.
     Split(DfsPath, Name),
     /// Merges this child.
-    Merge(GroupId),
+    Merge { range: GroupId, require_empty: bool },
 }

@@ -6,7 +6,7 @@ use crate::schema::records::encode;
 use crate::schema::reject::corrupt_record;
 use crate::schema::snapshots::monitored_key;
 use crate::state::dir_delta::DirDelta;
-use crate::state::resolve::{self, EntryLocation};
+use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::usage::{Direction, TreeOwners};
 use bytes::Bytes;
@@ -124,15 +124,28 @@ impl ChildQuotas {
     }
 }
 
-/// Accounts for a merge, before the tree of `dir` replaces the junction at a location.
+/// What a merge brings of its staged directory.
+#[derive(Clone, Copy)]
+pub(crate) enum Arriving {
+    /// The directory with everything below it.
+    Dir,
+    /// Only what is below it.
+    Range,
+}
+
+/// Accounts for a merge, before the staged tree of `dir` comes under these quotas.
 pub(crate) fn before_merge(
     batch: &mut WriteBatch<'_>,
-    location: &EntryLocation,
+    quotas: &[DirQuota],
     dir: Inode,
+    part: Arriving,
 ) -> Result<()> {
     let ceiling_until = batch.header().time.plus_ms(HOLD_MS);
-    let arriving = DirDelta::of_dir(batch.dir(dir)?).usage();
-    for quota in location.quotas() {
+    let arriving = match part {
+        Arriving::Dir => DirDelta::of_dir(batch.dir(dir)?).usage(),
+        Arriving::Range => batch.dir(dir)?.usage(),
+    };
+    for quota in quotas {
         let (_, row) = dir_row(batch, quota)?;
         // The child may have grown since its last report.
         let elsewhere = (row.elsewhere - arriving).at_least(Usage::ZERO);
@@ -148,7 +161,10 @@ pub(crate) fn before_merge(
     if !batch.counts_owners() {
         return Ok(());
     }
-    let owners = owners_of_tree(batch, dir)?;
+    let owners = match part {
+        Arriving::Dir => owners_of_tree(batch, dir)?,
+        Arriving::Range => batch.owners_below(dir)?,
+    };
     for (owner, arriving) in owners.usage {
         let mut row = batch.quota_row(QuotaId::User(owner))?;
         if row.limits.is_set() {

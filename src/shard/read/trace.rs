@@ -362,12 +362,17 @@ fn find_arrival(
                 LoggedChange::Created(_) | LoggedChange::Exchanged { .. },
                 Arrived::Entry(id, txn),
             ) => row.id == id && txn.is_some() && row.txn == txn,
-            (LoggedChange::Merged { shard, .. }, Arrived::Shard(left)) => *shard == left,
+            (
+                LoggedChange::Merged { shard, .. } | LoggedChange::RangeMerged { shard, .. },
+                Arrived::Shard(left),
+            ) => *shard == left,
             _ => false,
         };
         if has_arrived {
             seen.origin.revision = revision;
-            trace.file.path = joined(&format!("{prefix}/{}", row.path), &arrival.rest)?;
+            // The row of a range has the empty path.
+            let top = format!("{prefix}/{}", row.path);
+            trace.file.path = joined(top.trim_end_matches('/'), &arrival.rest)?;
             trace.file.seen = Some(seen);
             return Ok(Traced::Next(trace));
         }

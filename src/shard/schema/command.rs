@@ -5,6 +5,7 @@
 
 use crate::schema::cross_shard::CrossShard;
 use crate::schema::quotas::{HistoryItem, QuotaTask};
+use crate::schema::ranges::CountedRange;
 use crate::schema::records::IdRange;
 pub use crate::schema::steps::Principal;
 use crate::schema::steps::{Merge, MergeRange, Split, TxnOutput, TxnStep};
@@ -30,9 +31,12 @@ pub enum Command {
     /// operation.
     Merge(Merge),
     /// Like `Split`, for these names of the shard's root.
-    SplitRange(Split, NameRange),
-    /// Like `Merge`, for an empty name range.
+    SplitRange(Split, Box<CountedRange>),
+    /// Like `Merge`, for a name range.
     MergeRange(Box<MergeRange>),
+    /// Starts to record the changes of these names of the shard's root, for their split. The output has
+    /// the form of a proposal with one operation.
+    CountRange(ShardTime, NameRange),
 }
 
 /// The work of one log entry, with the leader's clocks. It is applied in the order of the fields.

@@ -13,7 +13,7 @@ use dfs_access::{Acls, Permissions};
 use dfs_core::error::Result;
 use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{
-    Attrs, Extension, GroupId, Inode, Name, NameRange, RecursiveStats, Timestamp,
+    Attrs, Extension, GroupId, Inode, Name, NameRange, RecursiveStats, ShardTime, Timestamp,
 };
 use dfs_proto::{ConversionRecord, LifecycleRecord};
 use dfs_store::KeyspaceRead;
@@ -194,6 +194,43 @@ pub(crate) fn key_bounds(table: u8, dir: Inode, names: &NameRange) -> (Bytes, Op
 /// Returns the name that no entry can have. A shard with a layout keeps its hidden rows under it.
 pub(crate) fn reserved_name() -> Name {
     Name::parse(SNAPSHOTS_NAME).expect("the literal is a valid name")
+}
+
+/// What the rows of a name range add to their directory. Arithmetic wraps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangeTotals {
+    pub stats: RecursiveStats,
+    /// Extends `stats.bytes` to 128 bits.
+    pub bytes_high: i64,
+    pub versions: VersionStats,
+    pub checksum: u64,
+    /// Names whose file has its next name outside the range.
+    pub separated_links: u64,
+}
+
+/// The extension field of the header while a range is counted for its split.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangeCount {
+    /// Tells this count from others of the same names.
+    pub id: u64,
+    pub names: NameRange,
+    /// When it expires.
+    pub until: ShardTime,
+    /// How the totals have changed since it began.
+    pub changes: RangeTotals,
+}
+
+impl Extension for RangeCount {
+    const TAG: u16 = 122;
+}
+
+/// The result of a [`RangeCount`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountedRange {
+    pub id: u64,
+    pub names: NameRange,
+    /// The totals when the count began.
+    pub base: RangeTotals,
 }
 
 /// The extension field of a shard's root record while ranges are attached to it. Clients never get it.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// `apply` raises this constant and the package version, and takes effect only if
 /// [`Header::state_machine`] has reached it. The leader raises that through the log once all nodes
 /// support it.
-pub const STATE_MACHINE_VERSION: u32 = 17;
+pub const STATE_MACHINE_VERSION: u32 = 18;
 
 /// The shard's own state. One record, changed by every command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -477,7 +477,7 @@ pub enum LoggedChange {
     },
     /// Like `Split`, for these names of the shard's root.
     RangeSplit(GroupId, NameRange),
-    /// Like `Merged`, for an empty name range.
+    /// Like `Merged`, for a name range.
     RangeMerged {
         shard: GroupId,
         last: Revision,

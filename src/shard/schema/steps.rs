@@ -61,7 +61,7 @@ pub struct Merge {
     pub last: Revision,
 }
 
-/// The command that takes the names of an empty range back.
+/// The command that takes the names of a range back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MergeRange {
     pub time: ShardTime,
@@ -73,6 +73,8 @@ pub struct MergeRange {
     pub frozen: Vec<Participant>,
     /// The state of the frozen range.
     pub range: RangeState,
+    /// The copy of its records.
+    pub staging: Staging,
 }
 
 /// One shard's part of a divided directory.
@@ -255,6 +257,9 @@ pub struct Prepare {
     /// The lock tokens of the request.
     #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_TOKENS_MAX>")]
     pub tokens: Vec<LockToken>,
+    /// All of the small tree that the first operation brings. It is staged by this step, which saves
+    /// a log entry, and becomes the `incoming` of that half.
+    pub piece: Option<Piece>,
 }
 
 /// A request to freeze a shard while its parent link is changed.
@@ -276,7 +281,7 @@ pub enum FreezePurpose {
     /// It is merged into its parent. Its locks and locked versions keep their paths, so they are no
     /// reason to reject that.
     Merge,
-    /// Like `Merge`, for a name range, which must hold nothing.
+    /// Like `Merge`, for a name range.
     MergeRange,
 }
 

@@ -60,6 +60,14 @@ pub enum DirRow {
 }
 
 impl DirRow {
+    /// Returns the entry that the row holds, also in the trash.
+    pub fn entry(&self) -> Option<&Entry> {
+        match self {
+            DirRow::Entry(entry) | DirRow::Deleted(Deleted { entry, .. }) => Some(entry),
+            DirRow::Upload(_) => None,
+        }
+    }
+
     /// Decodes a record of one of the [`DIR_ROWS`] tables.
     ///
     /// # Errors

@@ -225,7 +225,7 @@ fn s3_checksum_no_longer_matches_after_an_append() {
         file.attrs.extensions.set(&AccessTime(stamp.wall));
     }
     entries::set(&mut batch, stamp, &location, found.as_ref(), Some(&entry)).unwrap();
-    let changes = batch.finish();
+    let changes = batch.finish().unwrap();
     shard.keyspace.write(changes);
 
     let op = with(append("/f", text("2")), |write| {

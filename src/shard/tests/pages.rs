@@ -137,7 +137,7 @@ fn cost(shard: &mut TestShard, op: Op) -> usize {
     let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
     apply(&mut batch, &command).unwrap().requests[0][0].unwrap();
     let bytes = batch.bytes();
-    let changes = batch.finish();
+    let changes = batch.finish().unwrap();
     shard.keyspace.write(changes);
     bytes
 }

@@ -218,7 +218,7 @@ fn evict_oldest(shard: &mut TestShard, id: u8) {
     let command = shard.proposal(vec![request], Vec::new());
     let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
     apply(&mut batch, &command).unwrap();
-    let changes = batch.finish();
+    let changes = batch.finish().unwrap();
     shard.keyspace.write(changes);
     shard.edit_header(|header| header.session_slots = rows);
     shard.check();
@@ -281,7 +281,7 @@ fn evicted_slot_stays_evicted_when_a_merge_brings_an_older_reply() {
     };
     let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
     merge_session_slots(&mut batch, &piece).unwrap();
-    let changes = batch.finish();
+    let changes = batch.finish().unwrap();
     shard.keyspace.write(changes);
     shard.put("/f", "new", Precondition::Absent);
     assert_rejected(&mut shard, removal, Reason::SessionExpired);

@@ -61,7 +61,7 @@ pub(crate) fn piece(
     if let Entry::Dir { inode, .. } = entry {
         let record = read::dir_record(view, *inode)?;
         let stats = record.stats;
-        if stats.junctions > 0 {
+        if stats.junctions > record.division().ranges {
             return reject(Reason::HasChildShards);
         } else if stats.uploads > 0 {
             return reject(Reason::HasUploads);
@@ -238,7 +238,9 @@ impl Exporter<'_> {
     }
 
     fn dir(&mut self, link: TreePosition, inode: Inode) -> Result<()> {
-        let record = read::dir_record(self.view, inode)?;
+        let mut record = read::dir_record(self.view, inode)?;
+        // The ranges of a merged range are handed over apart from its tree.
+        record.edit_division(|it| it.ranges = 0);
         let xattrs = record.attrs.xattrs.map(|id| blobs::get(self.view, id));
         self.push(Record::Dir(Box::new(ExportedDir {
             link,

@@ -4,10 +4,13 @@
 //! so far, and all stats and checksums are correct. A piece that arrives twice is rejected, or only
 //! adds pages that no version names and that are dropped later.
 
+use crate::schema::cross_shard::Staging;
 use crate::schema::keys;
 use crate::schema::leases::{Lease, LockedFile, Place};
 use crate::schema::links::clear_links;
-use crate::schema::payload::{ExportedDir, ExportedRanges, ExportedVersion, Record, TreePosition};
+use crate::schema::payload::{
+    ExportedDir, ExportedRanges, ExportedVersion, Piece, Record, TreePosition,
+};
 use crate::schema::records::{Deleted, Entry, OldVersion, Page, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Stage, TxnOutput};
@@ -37,7 +40,19 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 /// Applies `TxnStep::Stage`.
 pub(crate) fn stage(batch: &mut WriteBatch<'_>, request: &Stage) -> StepResult<TxnOutput> {
     ensure_attached(batch)?;
-    let staging = match request.staging {
+    let (staging, ids) = stage_piece(batch, request.staging, &request.known, &request.piece)?;
+    Ok(TxnOutput::Staged { staging, ids })
+}
+
+/// Stores a piece in a staging, or with `None` in a new one. `known` has the new ids of earlier pieces;
+/// those of this one are returned.
+pub(crate) fn stage_piece(
+    batch: &mut WriteBatch<'_>,
+    staging: Option<Staging>,
+    known: &BTreeMap<u64, u64>,
+    piece: &Piece,
+) -> StepResult<(Staging, BTreeMap<u64, u64>)> {
+    let staging = match staging {
         Some(staging) => staging,
         None => staging::create(batch)?,
     };
@@ -45,12 +60,12 @@ pub(crate) fn stage(batch: &mut WriteBatch<'_>, request: &Stage) -> StepResult<T
     let loose = LoosePages::of(batch, staging, row.at);
     let mut importer = Importer {
         top: row.entry.inode(),
-        source_time: request.piece.time,
-        known: &request.known,
+        source_time: piece.time,
+        known,
         new: BTreeMap::new(),
         loose: loose.get(batch)?.into_iter().collect(),
     };
-    for record in &request.piece.records {
+    for record in &piece.records {
         match record {
             Record::Dir(dir) => importer.dir(batch, dir)?,
             Record::Page(id, page) => importer.page(batch, *id, page)?,
@@ -63,8 +78,7 @@ pub(crate) fn stage(batch: &mut WriteBatch<'_>, request: &Stage) -> StepResult<T
         }
     }
     loose.set(batch, importer.loose.into_iter().collect())?;
-    let ids = importer.new;
-    Ok(TxnOutput::Staged { staging, ids })
+    Ok((staging, importer.new))
 }
 
 struct Importer<'r> {

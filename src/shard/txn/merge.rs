@@ -20,12 +20,13 @@
 //!    forwarding record that a holder of advisory locks may still need. It is no home shard.
 
 use crate::ops::rename::resolve_source;
-use crate::quotas::boundary;
+use crate::quotas::boundary::{self, Arriving};
 use crate::read;
 use crate::schema::cross_shard::Reattachment;
 use crate::schema::history::JunctionChange;
 use crate::schema::keys;
 use crate::schema::payload::{Piece, SessionSlots};
+use crate::schema::ranges::reserved_name;
 use crate::schema::records::{Entry, LoggedChange, SessionSlotRow, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Merge, Principal};
@@ -45,6 +46,7 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, TxnId};
 use dfs_proto::{Effect, OpOutput};
 use dfs_store::KeyspaceRead;
+use std::collections::BTreeSet;
 
 /// Returns the reattachment for which the child shard at `path` must be frozen.
 ///
@@ -79,14 +81,22 @@ fn resolve_junction(
     }
 }
 
-/// Returns whether this shard has child shards, apart from those that only wait to be destroyed.
+/// Returns whether this shard has child shards that prevent its merge. Those that only wait to be
+/// destroyed do not, nor do the ranges of a range.
 ///
 /// # Errors
 /// `corrupt` for a corrupt record.
 pub fn has_children(view: &dyn KeyspaceRead) -> Result<bool> {
-    let to_destroy = read::shards_to_destroy(view)?;
-    let is_live = |child: &GroupId| to_destroy.iter().all(|(other, _)| other != child);
-    Ok(read::child_shards(view)?.iter().any(is_live))
+    let to_destroy = read::shards_to_destroy(view)?.into_iter();
+    let mut harmless = BTreeSet::from_iter(to_destroy.map(|(child, _)| child));
+    if read::header(view)?.names.is_some() {
+        harmless.extend(
+            junctions::child_ranges(view)?
+                .iter()
+                .map(|(child, _)| *child),
+        );
+    }
+    Ok((read::child_shards(view)?.iter()).any(|child| !harmless.contains(child)))
 }
 
 pub(super) fn ensure_frozen_by(view: &dyn KeyspaceRead, txn: TxnId) -> StepResult<()> {
@@ -119,7 +129,9 @@ pub(super) fn export_tree(
         return reject(Reason::HasMovedLocks);
     }
     let root = read::dir_record(view, header.root)?;
-    let name = root.name.ok_or(Reason::IsRoot)?;
+    // The root of a range of `/` has no name, and needs none.
+    let name = root.name.or(header.names.map(|_| reserved_name()));
+    let name = name.ok_or(Reason::IsRoot)?;
     let inode = header.root;
     let id = root.attrs.id;
     let limits = TreeLimits {
@@ -165,7 +177,7 @@ pub(crate) fn merge(batch: &mut WriteBatch<'_>, request: &Merge) -> StepResult<O
     let stamp = changelog::record(batch, &caller, merged.id(), &location, change);
     let path = request.path.as_str();
     junction_log::record_child(batch, stamp.revision, shard, path, JunctionChange::Merged)?;
-    boundary::before_merge(batch, &location, merged.inode())?;
+    boundary::before_merge(batch, location.quotas(), merged.inode(), Arriving::Dir)?;
     entries::set(batch, stamp, &location, Some(&found), Some(&merged))?;
     batch.put(keys::to_destroy(shard), encode(&batch.header().time));
     Ok(merged.output(Effect::Changed))

@@ -36,12 +36,13 @@ use crate::state::intents::{ensure_attached, ensure_no_intent, ensure_no_intent_
 use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{entries, resolve};
+use crate::transfer::import;
 use crate::transfer::staging::{self, STAGING_TTL_MS};
 use crate::txn::trial::{self, Trial};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{DfsPath, Inode, Name, Timestamp, TxnId};
 use dfs_proto::Op;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Applies `TxnStep::Prepare`.
 pub(super) fn prepare(
@@ -60,6 +61,28 @@ pub(super) fn prepare(
         return reject(Reason::Invalid(Invalid::ObjectInBatch));
     }
     ensure_attached(batch)?;
+    let Some(piece) = &request.piece else {
+        return prepare_ops(batch, request, &request.ops, wall);
+    };
+    let mut ops = request.ops.clone();
+    let Some((_, Some(half))) = ops.first_mut() else {
+        return reject(Reason::Invalid(Invalid::Payload));
+    };
+    let (staging, _) = import::stage_piece(batch, None, &BTreeMap::new(), piece)?;
+    half.incoming = Some(Incoming::Staged(staging));
+    let output = prepare_ops(batch, request, &ops, wall)?;
+    // This spares the tree of a prepared operation.
+    staging::discard(batch, staging)?;
+    Ok(output)
+}
+
+fn prepare_ops(
+    batch: &mut WriteBatch<'_>,
+    request: &Prepare,
+    ops: &[(Op, Option<Move>)],
+    wall: Timestamp,
+) -> StepResult<TxnOutput> {
+    let time = batch.header().time;
     let txn = TxnId(batch.next_id()?);
     let ids = batch.header().ids;
     let next_ids = batch.header().next_ids;
@@ -68,19 +91,21 @@ pub(super) fn prepare(
         ..Caller::new(&request.user, wall).checked()
     };
     let mut guard = Guard::new(batch, &request.user, Sender::Transaction);
-    let ops = request.ops.iter().map(|(op, _)| op);
-    guard.check_paths(batch, ops)?.map_err(OpError::Rejected)?;
+    let plain = ops.iter().map(|(op, _)| op);
+    guard
+        .check_paths(batch, plain)?
+        .map_err(OpError::Rejected)?;
     let run_op = |batch: &mut WriteBatch<'_>, at: usize| {
-        let (op, half) = &request.ops[at];
+        let (op, half) = &ops[at];
         let result = run::run_part(batch, &caller, op, half.as_ref())?;
         guard.note_changes(batch).map(|()| result)
     };
-    let count = request.ops.len();
+    let count = ops.len();
     let (mut trial, left) = trial::run(batch, count, request.atomic, &request.not_empty, run_op)?;
     if !trial.is_aborted {
         guard.check_changes(batch)?;
     }
-    let results = request.ops.iter().zip(&trial.results);
+    let results = ops.iter().zip(&trial.results);
     let accepted = results.filter(|(_, result)| result.is_ok() && !trial.is_aborted);
     let mut prepared = Prepared {
         coordinator: request.coordinator,
@@ -95,7 +120,7 @@ pub(super) fn prepare(
     };
     let mut participant = None;
     if !prepared.ops.is_empty() && !lock_within_budget(batch, txn, &mut prepared)? {
-        trial = Trial::over_budget(request.ops.len());
+        trial = Trial::over_budget(ops.len());
     } else if !prepared.ops.is_empty() {
         let row = encode(&Transaction::Prepared(prepared));
         batch.put(keys::transaction(txn), row);

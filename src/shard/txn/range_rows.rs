@@ -56,8 +56,17 @@ pub(super) fn subtract(batch: &mut WriteBatch<'_>) -> Result<()> {
 /// Makes the shard the owner of names for which it has no rows. They get a new inode: a replica of
 /// their former owner may lag or await its removal, and so still have rows under the old one.
 pub(super) fn take_names(batch: &mut WriteBatch<'_>, intervals: Vec<NameRange>) -> StepResult<()> {
-    let mut layout = batch.layout()?;
     let inode = batch.next_inode()?;
+    Ok(store_names_under(batch, intervals, inode)?)
+}
+
+/// Makes the shard the owner of names whose rows are under an inode of its own.
+pub(super) fn store_names_under(
+    batch: &mut WriteBatch<'_>,
+    intervals: Vec<NameRange>,
+    inode: Inode,
+) -> Result<()> {
+    let mut layout = batch.layout()?;
     for names in intervals {
         layout.cut(&names);
         layout.add(names, inode);

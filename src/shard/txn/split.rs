@@ -24,7 +24,7 @@ use crate::schema::delegations::DelegationCounts;
 use crate::schema::history::JunctionChange;
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
-use crate::schema::ranges::Anchor;
+use crate::schema::ranges::{Anchor, RangeCount};
 use crate::schema::records::{
     ChildShard, DirRecord, Entry, Header, LoggedChange, ParentLink, encode,
 };
@@ -249,6 +249,7 @@ fn make_root(
 pub(super) fn initial_header(batch: &WriteBatch<'_>, root: Inode, new: &NewShard) -> Header {
     let mut parent = batch.header().clone();
     parent.extensions.take::<Anchor>();
+    parent.extensions.take::<RangeCount>();
     parent.extensions.take::<DelegationCounts>();
     Header {
         group: new.group,

@@ -1,8 +1,8 @@
 //! Pure: splits a range of the names of the shard's root off into a shard of its own. As in the
 //! [`split`](mod@split) of a directory, no tree record moves.
 //!
-//! 1. Only a counted range is split off, because `rmdir` and quotas rely on the totals. The command
-//!    counts the root's own rows in the range, and takes the totals of subdirectories from their records.
+//! 1. Only a counted range is split off, because `rmdir` and quotas rely on the totals. The leader
+//!    counts in the background, between `Command::CountRange` and the split; see `write_batch::range_count`.
 //! 2. A range lies within one interval that the shard owns, so ranges are nested or disjoint.
 //! 3. A lock on all entries of the directory and a split exclude each other.
 //! 4. The names of one file stay together.
@@ -12,8 +12,8 @@ use crate::schema::cross_shard::Reattachment;
 use crate::schema::keys;
 use crate::schema::leases::{LeaseRow, Place};
 use crate::schema::payload::SplitOff;
-use crate::schema::ranges::{Anchor, Layout, key_bounds, reserved_name};
-use crate::schema::records::{ChildShard, DirRecord, Entry, LoggedChange, encode};
+use crate::schema::ranges::{Anchor, CountedRange, Layout, reserved_name};
+use crate::schema::records::{ChildShard, DirRecord, LoggedChange, encode};
 use crate::schema::reject::{StepResult, WALK_MAX, reject, unreachable_dir};
 use crate::schema::steps::Split;
 use crate::sessions;
@@ -21,7 +21,6 @@ use crate::state::caller::Caller;
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::intents::{ensure_attached, ensure_no_intent_below};
 use crate::state::leases::{self, locks};
-use crate::state::subtree::{DIR_ROWS, DirRow};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, junctions, resolve};
 use crate::txn::{range_rows, split};
@@ -34,11 +33,6 @@ use dfs_core::types::{
 };
 use dfs_proto::{Effect, OpOutput};
 use dfs_store::KeyspaceRead;
-use dfs_store::record::record_hash;
-
-/// Most rows that one split counts: about half a second, during which writes to the shard wait. It
-/// exceeds the default of `split_entries`, so a shard of that size can be split at any name.
-const COUNTED_ROWS_MAX: u64 = 1 << 20;
 
 /// Returns the names from `start` to the end of the interval that this shard owns.
 ///
@@ -70,11 +64,47 @@ pub fn plan(
 ) -> Result<Vec<Reattachment>> {
     let planned = WriteBatch::new(view)?.attempt(|batch| {
         let children = validate(batch, dir, names)?;
-        // Links may prevent a split for a long time, and the command would delay writes at each try.
-        count(batch, names)?;
         Ok(split::handover(batch, &children, new)?)
     })?;
     planned.map_err(|why| why.reason.at(dir))
+}
+
+/// Applies `Command::CountRange`.
+pub(crate) fn begin_count(batch: &mut WriteBatch<'_>, names: &NameRange) -> StepResult<OpOutput> {
+    ensure_attached(batch)?;
+    ensure_divisible(batch, names)?;
+    batch.begin_range_count(names)?;
+    Ok(resolve::root_entry(batch)?.output(Effect::Unchanged))
+}
+
+/// Counts a range, in any state after its `Command::CountRange`. Reads all its rows.
+///
+/// # Errors
+/// `busy` if another count has replaced it; otherwise the rejection that the split would get now.
+pub fn count(view: &dyn KeyspaceRead, dir: &DfsPath, names: NameRange) -> Result<CountedRange> {
+    let counted = WriteBatch::new(view)?.attempt(|batch| {
+        let count = batch.range_count()?.filter(|it| it.names == names);
+        let count = count.ok_or(Reason::PreparationOutdated)?;
+        let base = batch.count_range(&names)?.plus(count.changes.negated());
+        let id = count.id;
+        let counted = CountedRange { id, names, base };
+        totals_now(batch, &counted).map(|_| counted)
+    })?;
+    counted.map_err(|why| why.reason.at(dir))
+}
+
+fn ensure_divisible(batch: &mut WriteBatch<'_>, names: &NameRange) -> StepResult<()> {
+    let root = batch.header().root;
+    let mut rest = batch.layout()?;
+    let is_own = names.start.is_some() && rest.intervals().iter().any(|it| it.covers(names));
+    let is_part = !rest.cut(names).is_empty() && !rest.segments.is_empty();
+    if !is_own || !is_part {
+        return reject(Reason::PreparationOutdated);
+    }
+    if locks::find(batch, root, None)?.is_some() {
+        return reject(Reason::LockedBelow);
+    }
+    Ok(())
 }
 
 /// Checks that a range can become a shard, and returns the child shards below it.
@@ -85,15 +115,7 @@ fn validate(
 ) -> StepResult<Vec<(GroupId, ChildShard)>> {
     ensure_attached(batch)?;
     let root = range_rows::ensure_root(batch, dir)?;
-    let mut rest = batch.layout()?;
-    let is_own = names.start.is_some() && rest.intervals().iter().any(|it| it.covers(names));
-    let is_part = !rest.cut(names).is_empty() && !rest.segments.is_empty();
-    if !is_own || !is_part {
-        return reject(Reason::PreparationOutdated);
-    }
-    if locks::find(batch, root, None)?.is_some() {
-        return reject(Reason::LockedBelow);
-    }
+    ensure_divisible(batch, names)?;
     // Intents stay in this shard, and the first split changes the name of staged trees.
     ensure_no_intent_below(batch, root)?;
     let mut children = Vec::new();
@@ -132,8 +154,9 @@ fn is_in_range(
 pub(crate) fn split(
     batch: &mut WriteBatch<'_>,
     request: &Split,
-    names: &NameRange,
+    counted: &CountedRange,
 ) -> StepResult<OpOutput> {
+    let names = &counted.names;
     let shard = request.new.group;
     let root = resolve::root_entry(batch)?;
     let dir = root.inode();
@@ -142,7 +165,7 @@ pub(crate) fn split(
         return Ok(root.output(Effect::Unchanged));
     }
     let children = validate(batch, &request.path, names)?;
-    let mut totals = count(batch, names)?;
+    let mut totals = totals_now(batch, counted)?;
     let record_change = |batch: &mut WriteBatch<'_>, caller: &Caller<'_>| {
         let change = LoggedChange::RangeSplit(shard, names.clone());
         changelog::record_root(batch, caller, root.id(), change)
@@ -204,46 +227,15 @@ pub(crate) fn split(
     Ok(root.output(Effect::Changed))
 }
 
-/// Returns what the rows of a range add to the root, apart from the locks on its names (rule 1).
-fn count(batch: &WriteBatch<'_>, names: &NameRange) -> StepResult<DirDelta> {
-    let root = batch.header().root;
-    let hidden = keys::deletions_of(root, &reserved_name());
-    let subtree = |entry: &Entry| match entry {
-        Entry::Dir { inode, .. } => batch.peek_dir(*inode).map(|it| DirDelta::of_dir(&it)),
-        Entry::File { .. } | Entry::Junction { .. } => Ok(DirDelta::of_leaf(entry)),
-    };
-    let mut totals = DirDelta::default();
-    let mut rows = 0;
-    let mut separates_links = false;
-    for table in DIR_ROWS {
-        let (from, to) = key_bounds(table, root, names);
-        batch.scan(&from, to.as_deref(), &mut |key, value| {
-            rows += 1;
-            if !key.starts_with(&hidden) {
-                match DirRow::decode(key, value)? {
-                    DirRow::Entry(entry) => {
-                        let next = entry.next_link();
-                        separates_links |=
-                            next.is_some_and(|it| !names.contains(it.name.as_bytes()));
-                        totals = totals.plus(subtree(&entry)?);
-                    }
-                    DirRow::Deleted(row) => {
-                        totals = totals.plus(DirDelta::of_deletion(&row, subtree(&row.entry)?));
-                    }
-                    DirRow::Upload(row) => totals = totals.plus(DirDelta::of_upload(&row)),
-                }
-                totals.checksum = totals.checksum.wrapping_add(record_hash(key, value));
-            }
-            Ok(rows <= COUNTED_ROWS_MAX)
-        })?;
-    }
-    if rows > COUNTED_ROWS_MAX {
-        return reject(Reason::RangeTooLarge);
-    }
-    if separates_links {
+/// Returns the present totals of a range that was counted, apart from the locks on its names (rule 1).
+fn totals_now(batch: &WriteBatch<'_>, counted: &CountedRange) -> StepResult<DirDelta> {
+    let count = batch.range_count()?;
+    let count = count.filter(|it| it.id == counted.id && it.names == counted.names);
+    let totals = (counted.base).plus(count.ok_or(Reason::PreparationOutdated)?.changes);
+    if totals.separated_links > 0 {
         return reject(Reason::SeparatesLinks);
     }
-    Ok(totals)
+    Ok(totals.delta())
 }
 
 /// Returns the records of the leases that leave with a range.

@@ -29,23 +29,39 @@ pub fn is_enabled(seed: u64) -> bool {
     seed % 5 < 3
 }
 
-/// Divides random directories at one of their names.
+/// Divides the directories of the other workloads at random names, and merges some ranges again.
 pub async fn divide(admin: Client, recorder: Recorder, seed: u64) {
     let rng = &mut StdRng::seed_from_u64(seed);
-    let mut count = 0;
-    while count < FOREIGN_RANGES_MAX && !recorder.is_stopping() {
+    let mut ranges = Vec::new();
+    while !recorder.is_stopping() {
         pause(rng, &recorder, DIVIDE_PAUSE_MAX_MS).await;
         // Errors are expected: the directory may be locked, moved or divided there already.
-        if let Some((path, at)) = random_entry(&admin, rng).await {
+        if rng.random_range(0..FOREIGN_RANGES_MAX) < ranges.len() {
+            let chosen = rng.random_range(0..ranges.len());
+            let (path, at): (DfsPath, Name) = Clone::clone(&ranges[chosen]);
+            recorder.trace(format_args!("merging the range of {path} at {at}"));
+            let request = admin::MergeRange {
+                path,
+                at,
+                require_empty: false,
+            };
+            if admin.admin().call(request).await.is_ok() {
+                recorder.checked("merged ranges of other workloads");
+                ranges.swap_remove(chosen);
+            }
+        } else if let Some((path, at)) = random_entry(&admin, rng).await {
             recorder.trace(format_args!("dividing {path} at {at}"));
             if admin
                 .admin()
-                .call(admin::SplitRange { path, at })
+                .call(admin::SplitRange {
+                    path: path.clone(),
+                    at: at.clone(),
+                })
                 .await
                 .is_ok()
             {
                 recorder.checked("divided directories");
-                count += 1;
+                ranges.push((path, at));
             }
         }
     }
@@ -124,7 +140,11 @@ impl DividedDir<'_> {
                 } else if choice == 1
                     && client
                         .admin()
-                        .call(admin::MergeRange { path, at })
+                        .call(admin::MergeRange {
+                            path,
+                            at,
+                            require_empty: false,
+                        })
                         .await
                         .is_ok()
                 {

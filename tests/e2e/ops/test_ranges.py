@@ -237,6 +237,25 @@ def test_locks_and_operation_ids_outlast_splits_and_merges(new_cluster):
     cluster.dfs("fsck")
 
 
+def test_a_range_is_merged_with_its_entries_on_request(new_cluster):
+    cluster = new_cluster()
+    fill(cluster, "/d")
+    cluster.dfs("quota", "set", "/d", "--entries=8")
+    divide(cluster, "/d")
+    cluster.dfs("rm", "/d/h")
+    reads = [("ls", "-l", "/d"), ("find", "/d"), ("du", "/d"), ("undelete", "--list", "/d")]
+    before = [lines(cluster, *read) for read in reads]
+    assert b"--with-entries" in cluster.dfs("shard", "merge", "/d", "--at=m", status=4).stderr
+    for name in "mgt":
+        merge = ("shard", "merge", "/d", "--at", name, "--with-entries")
+        until(lambda it=merge: cluster.dfs(*it, status=None).returncode == 0, "the range is merged")
+        assert [lines(cluster, *read) for read in reads] == before
+    until(lambda: not ranges(cluster, "/d"), "no range is left")
+    cluster.dfs("undelete", "/d/h")
+    cluster.dfs("put", "-", "/d/y", status=9)
+    cluster.dfs("fsck")
+
+
 @pytest.mark.parametrize("flags", [[], ["-r"]])
 def test_a_watch_continues_across_splits_and_merges(new_cluster, flags):
     cluster = new_cluster(nodes=1)

@@ -450,6 +450,7 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
             at: path("/m").name().unwrap(),
         },
         A::MergeRange {
+            require_empty: true,
             path: path("/bob"),
             at: path("/m").name().unwrap(),
         },

@@ -373,7 +373,7 @@ fn administration(request: &AdminRequest) -> Action {
         R::Weight { node, weight } => act("node weight", json!({"node": node, "weight": weight})),
         R::SplitShard(path) => act("shard split", json!(null)).at(path),
         R::SplitRange { path, at } => act("shard split", json!({ "at": at })).at(path),
-        R::MergeRange { path, at } => act("shard merge", json!({ "at": at })).at(path),
+        R::MergeRange { path, at, .. } => act("shard merge", json!({ "at": at })).at(path),
         R::MergeShard(path) => act("shard merge", json!(null)).at(path),
         R::TransferShard { shard, to } => act("shard transfer", json!({"shard": shard, "to": to})),
         // The client repeats the request until the move is complete.

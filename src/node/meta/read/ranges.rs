@@ -299,7 +299,11 @@ impl Meta {
         let mut pending = vec![local.id];
         let mut listing = TrashListing::default();
         let mut newest = Vec::new();
+        let mut children_before = None;
         while let Some(&shard) = pending.last() {
+            if children_before.is_none() {
+                children_before = Some(reader.children(shard).await?);
+            }
             let asked_at = self.env.clock.now();
             let read = RangeRead::Trash(std::mem::take(&mut listing));
             let RangeAnswer::Trash(found, now) = reader.read(shard, read).await? else {
@@ -315,8 +319,14 @@ impl Meta {
             newest.extend(found.map(|it| (i128::from(it.at.0) + offset, it)));
             newest.sort_by_key(|(at, _)| *at);
             newest.drain(..newest.len().saturating_sub(PAGE_ENTRIES_MAX));
+            let children = reader.children(shard).await?;
+            // A range that was merged meanwhile may have brought rows that the listing had passed.
+            let mut before = children_before.take().into_iter().flatten();
+            if before.any(|child| !children.contains(&child)) {
+                return Err(Reason::PreparationOutdated.at(dir));
+            }
             pending.pop();
-            pending.extend(reader.children(shard).await?);
+            pending.extend(children);
         }
         Ok(newest.into_iter().map(|(_, deleted)| deleted).collect())
     }

@@ -79,7 +79,7 @@ pub(super) fn stage_entries(
         done.has_split = !splits.is_empty();
         done.reattached = batch.is_reattached();
         done.delegations = std::mem::take(&mut batch.delegation_log.events);
-        changes = view.to_stored(batch.finish())?;
+        changes = view.to_stored(batch.finish()?)?;
         done.rows = changes.iter().filter_map(changelog_row).collect();
     }
     Ok(StagedEntries {

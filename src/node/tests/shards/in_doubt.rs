@@ -26,6 +26,7 @@ async fn lock_name(shard: &Group) -> TxnId {
         ops: vec![(mkdir("/x"), None)],
         not_empty: Default::default(),
         tokens: Vec::new(),
+        piece: None,
     }));
     match shard.proposer.propose_step(None, prepare, 0).await {
         Ok(Ok(TxnOutput::Prepared { participant, .. })) => participant.unwrap().txn,

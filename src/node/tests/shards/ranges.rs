@@ -84,7 +84,7 @@ async fn play(user: &User, done: &mut usize, end: usize) -> Result<()> {
                 .map(drop),
             Step::Merge(at) => node
                 .coordinator
-                .merge_range_at(&dir, &name(at), uid)
+                .merge_range_at(&dir, &name(at), false, uid)
                 .await
                 .map(drop),
             Step::Flush => node.replicas.flush_and_compact().await.map(drop),
@@ -183,6 +183,31 @@ fn range_splits_and_merges_survive_a_crash_at_every_disk_operation() {
     }
     let splits_and_merge = [2, 4, 6].into();
     assert!(interrupted.is_superset(&splits_and_merge));
+}
+
+#[test]
+fn only_a_small_range_is_merged_by_itself() {
+    run(async {
+        let user = start(&SimDisk::new(45)).await;
+        for (number, name) in ["h", "u", "v", "w"].into_iter().enumerate() {
+            let op = put(&format!("/d/{name}"), name, Precondition::Absent);
+            change(&user, number, op).await.unwrap();
+        }
+        for at in ["/d/t", "/d/g"] {
+            user.split_range(at).await;
+        }
+        let owners = || ["/d/a", "/d/h", "/d/u"].map(|it| user.shard_of(&path(it)));
+        let [head, small, large] = owners();
+        assert_ne!(head, small);
+        let cluster = &user.process.node.cluster;
+        let set = cluster.set_setting("merge_entries", Some("2"), false);
+        set.await.unwrap();
+        eventually(60, async || owners()[1] == head).await;
+        tokio::time::sleep(Duration::from_secs(120)).await;
+        assert_eq!(owners(), [head, head, large]);
+        user.open("/d/h").await;
+        user.stop();
+    });
 }
 
 #[test]

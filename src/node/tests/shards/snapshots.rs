@@ -79,6 +79,7 @@ async fn lock_name(node: &Node, at: &str) -> Option<(GroupId, TxnId)> {
         ops: vec![(mkdir(at), None)],
         not_empty: Default::default(),
         tokens: Vec::new(),
+        piece: None,
     }));
     let shard = node.replicas.shard_of(&path(at)).ok()?.id;
     match node.coordinator.execute_txn_step(shard, step).await {

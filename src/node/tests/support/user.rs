@@ -190,6 +190,28 @@ impl User {
         merge.await.unwrap();
     }
 
+    /// Divides the parent directory of a path at its name.
+    pub async fn split_range(&self, at: &str) {
+        let node = &self.process.node;
+        let at = path(at);
+        let dir = at.parent().unwrap();
+        let name = at.name().unwrap();
+        let user = self.caller.uid;
+        let split = retry(async || node.coordinator.split_range(&dir, &name, user).await);
+        split.await.unwrap();
+    }
+
+    /// Merges the range that owns the name of a path, with its entries.
+    pub async fn merge_range(&self, at: &str) {
+        let coordinator = &self.process.node.coordinator;
+        let at = path(at);
+        let dir = at.parent().unwrap();
+        let name = at.name().unwrap();
+        let user = self.caller.uid;
+        let merge = retry(async || coordinator.merge_range_at(&dir, &name, false, user).await);
+        merge.await.unwrap();
+    }
+
     /// Runs `dfs gc --now`.
     pub async fn gc_now(&self) {
         for route in self.process.node.cluster.routes().routes.iter().rev() {

@@ -46,17 +46,8 @@ impl Coordinator {
         let mut prepared = PreparedTxns::default();
         prepared.waiting.push(frozen);
 
-        let mut renumbering = Renumbering::default();
-        let copied = self.copy_child(&shard, child, &mut renumbering);
-        let copied = tokio::time::timeout(MERGE_TIMEOUT, copied).await;
-        let staged = renumbering.staging().map(|staging| StagedTree {
-            shard: group,
-            staging,
-            used_by: Some(0),
-        });
-        prepared.staged.extend(staged);
         let proposed = async {
-            let (staging, last) = copied.map_err(|_| timed_out())??;
+            let (staging, last) = self.stage_child(&shard, child, &mut prepared).await?;
             let command = Command::Merge(Merge {
                 time: shard.proposer.time(),
                 wall: self.env.clock.wall().into(),
@@ -79,7 +70,25 @@ impl Coordinator {
     }
 
     /// Stages the tree of the frozen child in the parent, and has the parent adopt its session
-    /// slots. Also returns the child's last revision.
+    /// slots. Also returns the child's last revision. `prepared` gets the copy, even an incomplete one.
+    pub(super) async fn stage_child(
+        self: &Arc<Self>,
+        shard: &Group,
+        child: Participant,
+        prepared: &mut PreparedTxns,
+    ) -> Result<(Staging, Revision)> {
+        let mut renumbering = Renumbering::default();
+        let copied = self.copy_child(shard, child, &mut renumbering);
+        let copied = tokio::time::timeout(MERGE_TIMEOUT, copied).await;
+        let staged = renumbering.staging().map(|staging| StagedTree {
+            shard: shard.id,
+            staging,
+            used_by: Some(0),
+        });
+        prepared.staged.extend(staged);
+        copied.map_err(|_| timed_out())?
+    }
+
     async fn copy_child(
         self: &Arc<Self>,
         shard: &Group,

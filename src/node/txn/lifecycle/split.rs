@@ -20,12 +20,13 @@ use crate::txn::recall::{RecallWait, is_delegated};
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{REQUEST_TIMEOUT, USER_HOME_SHARDS_MAX};
-use dfs_core::types::{DfsPath, GroupId, LogIndex, NameRange, NodeId, ReadLevel, RouteKey, Uid};
+use dfs_core::types::{DfsPath, GroupId, LogIndex, NodeId, ReadLevel, RouteKey, Uid};
 use dfs_proto::{OpResult, call};
 use dfs_raft::RaftGroup;
 use dfs_root::{RootCommand, RootOutput};
 use dfs_shard::schema::command::{ApplyOutput, Command};
 use dfs_shard::schema::cross_shard::Reattachment;
+use dfs_shard::schema::ranges::CountedRange;
 use dfs_shard::schema::records::IdRange;
 use dfs_shard::schema::steps::{Access, AccessKind, NewShard, Split};
 use dfs_shard::txn::{split, split_range};
@@ -186,19 +187,19 @@ impl Coordinator {
         self.split_off(&shard, path, None, new, user).await
     }
 
-    /// Makes a directory, or with `names` a range of the shard's root, the shard `new`.
+    /// Makes a directory, or with `counted` a range of the shard's root, the shard `new`.
     async fn split_off(
         self: &Arc<Self>,
         shard: &Arc<Group>,
         path: DfsPath,
-        names: Option<NameRange>,
+        counted: Option<CountedRange>,
         new: NewShard,
         user: Uid,
     ) -> Result<GroupId> {
         let nodes: Vec<NodeId> = new.voters.iter().map(|(_, node)| *node).collect();
         let new_group = new.group;
         let target = path.clone();
-        let range = names.clone();
+        let range = counted.as_ref().map(|it| it.names.clone());
         let query = move |view: &GroupView| match range {
             Some(names) => split_range::plan(view, &target, &names, new_group),
             None => split::plan(view, &target, new_group),
@@ -218,10 +219,10 @@ impl Coordinator {
             frozen: prepared.participants(),
             reattachments: digest,
         };
-        let (prefix, command) = match names {
-            Some(names) => (
-                names.prefix_in(path.as_str()),
-                Command::SplitRange(split, names),
+        let (prefix, command) = match counted {
+            Some(counted) => (
+                counted.names.prefix_in(path.as_str()),
+                Command::SplitRange(split, Box::new(counted)),
             ),
             None => (path.to_string(), Command::Split(split)),
         };

@@ -84,7 +84,7 @@ impl Coordinator {
         mut parts: Parts,
         prepared: &mut PreparedTxns,
     ) -> Result<Responses> {
-        let own = parts.remove(&shard.id).into_iter().flatten();
+        let own = parts.ops.remove(&shard.id).into_iter().flatten();
         let mut responses = Responses {
             own: own
                 .filter_map(|(index, half)| Some((index, half?)))
@@ -93,7 +93,7 @@ impl Coordinator {
         };
         // The coordinator rejects a request whose tokens are malformed.
         let LockTokens(tokens) = request.mutation.extensions.get().unwrap_or_default();
-        let prepares = parts.into_iter().map(|(participant, part)| {
+        let prepares = parts.ops.into_iter().map(|(participant, part)| {
             let indexes: Vec<usize> = part.keys().copied().collect();
             let ops = part.into_iter();
             let ops = ops.map(|(index, half)| (request.mutation.ops[index].clone(), half));
@@ -105,6 +105,7 @@ impl Coordinator {
                 ops: ops.collect(),
                 not_empty: request.cross_shard.not_empty.clone(),
                 tokens: tokens.clone(),
+                piece: parts.piece.take(),
             });
             let step = TxnStep::Prepare(prepare);
             async move {
@@ -153,7 +154,8 @@ impl Coordinator {
         let _import_guard = shard.import_guard().await;
         let leadership = shard.proposer.leadership();
         let chunks = referenced_chunks(&ops)?;
-        let items = weight_of(ops.len(), chunks.len() as u64);
+        let staged = prepare.piece.as_ref().map_or(0, |it| it.records.len());
+        let items = weight_of(ops.len() + staged, chunks.len() as u64);
         let mut _commit_guard = None;
         if !chunks.is_empty() {
             // Do not wait for the guard: a ring change may be waiting for the coordinator.

@@ -8,6 +8,7 @@ use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, StagedTree};
 use crate::txn::plan::{CrossRename, Plan};
 use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
+use dfs_core::codec;
 use dfs_core::error::{AccessReason, Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Kind, Replacement, Uid};
 use dfs_proto::{Op, Rejection};
@@ -32,9 +33,19 @@ const RENAME_CONCURRENCY: usize = 16;
 /// The time that a shard gets for each record of a piece, in addition to `STEP_TIMEOUT`.
 const RECORD_TIMEOUT: Duration = Duration::from_micros(500);
 
-/// What each shard executes: operations by index, with its half if it is a cross-shard rename. Of
-/// the coordinator's operations, only such halves are listed.
-pub(super) type Parts = BTreeMap<GroupId, BTreeMap<usize, Option<Move>>>;
+/// Limits on a tree that is sent with the prepare step, which runs on its user's budget.
+const PREPARED_PIECE_WEIGHT_MAX: usize = 64;
+const PREPARED_PIECE_BYTES_MAX: usize = 64 << 10;
+
+/// What the shards execute.
+#[derive(Default)]
+pub(super) struct Parts {
+    /// The operations of each by index, with its half if it is a cross-shard rename. Of the
+    /// coordinator's operations, only such halves are listed.
+    pub ops: BTreeMap<GroupId, BTreeMap<usize, Option<Move>>>,
+    /// The tree that the only participant of a single rename gets with its prepare step.
+    pub piece: Option<Piece>,
+}
 
 /// The state of the transfers for one request.
 struct Transfers<'c> {
@@ -47,13 +58,15 @@ struct Transfers<'c> {
     ops: &'c [Op],
     atomic: bool,
     staged: Mutex<Vec<StagedTree>>,
+    /// See [`Parts::piece`].
+    piece: Mutex<Option<Piece>>,
 }
 
 /// An entry that has been read, and what has become of it.
 struct Sent {
     fingerprint: u64,
-    /// What its new shard receives, or why that would reject it.
-    incoming: Result<Incoming, Rejection>,
+    /// What its new shard receives, or why that would reject it. `None`: see [`Parts::piece`].
+    incoming: Result<Option<Incoming>, Rejection>,
 }
 
 impl Coordinator {
@@ -68,9 +81,9 @@ impl Coordinator {
         plan: &Plan,
         prepared: &mut PreparedTxns,
     ) -> Result<Parts> {
-        let mut parts = Parts::new();
+        let mut parts = Parts::default();
         for (index, shard) in &plan.remote {
-            parts.entry(*shard).or_default().insert(*index, None);
+            parts.ops.entry(*shard).or_default().insert(*index, None);
         }
         let is_restricted = request.user.role != dfs_access::Role::Node;
         let transfers = &Transfers {
@@ -81,6 +94,7 @@ impl Coordinator {
             ops: &request.mutation.ops,
             atomic: request.mutation.atomic,
             staged: Mutex::default(),
+            piece: Mutex::default(),
         };
         // After a failure start no more, but wait for those in flight, so that they are discarded.
         let stopped = AtomicBool::new(false);
@@ -92,7 +106,7 @@ impl Coordinator {
         while let Some((index, halves)) = pending.next().await {
             match halves {
                 Ok(halves) => halves.into_iter().for_each(|(shard, half)| {
-                    parts.entry(shard).or_default().insert(index, half);
+                    parts.ops.entry(shard).or_default().insert(index, half);
                 }),
                 Err(error) => {
                     stopped.store(true, Ordering::Relaxed);
@@ -101,6 +115,7 @@ impl Coordinator {
             }
         }
         prepared.staged.append(&mut transfers.staged.lock());
+        parts.piece = transfers.piece.lock().take();
         failed.map(|()| parts)
     }
 
@@ -151,7 +166,7 @@ impl Transfers<'_> {
         let mut target = Move {
             is_target: true,
             outgoing: None,
-            incoming: Some(incoming),
+            incoming,
             rejection: None,
         };
         if rename.replace == Replacement::Exchange {
@@ -159,7 +174,7 @@ impl Transfers<'_> {
                 Some(back) => match back.incoming {
                     Ok(incoming) => {
                         target.outgoing = Some(back.fingerprint);
-                        source.incoming = Some(incoming);
+                        source.incoming = incoming;
                     }
                     Err(why) => {
                         source.rejection = Some(why);
@@ -212,8 +227,12 @@ impl Transfers<'_> {
                 return sent(Err(why));
             }
             match export.content {
-                Exported::Junction(incoming) => return sent(Ok(incoming)),
+                Exported::Junction(incoming) => return sent(Ok(Some(incoming))),
                 Exported::OnlyAsShard => self.split_off(owner, path).await?,
+                Exported::Piece(piece, None) if is_first && self.fits_prepare(rename, &piece) => {
+                    *self.piece.lock() = Some(piece);
+                    return sent(Ok(None));
+                }
                 Exported::Piece(piece, next) => {
                     if is_first {
                         renumbering = Renumbering::default();
@@ -234,11 +253,20 @@ impl Transfers<'_> {
                     }
                     match next {
                         Some(cursor) => resume = Some((fingerprint, cursor)),
-                        None => return sent(Ok(Incoming::Staged(staging))),
+                        None => return sent(Ok(Some(Incoming::Staged(staging)))),
                     }
                 }
             }
         }
+    }
+
+    /// Returns whether an entire tree can go to its target with the prepare step.
+    fn fits_prepare(&self, rename: &CrossRename, piece: &Piece) -> bool {
+        self.ops.len() == 1
+            && rename.replace != Replacement::Exchange
+            && rename.target != self.shard
+            && piece.weight() <= PREPARED_PIECE_WEIGHT_MAX
+            && codec::encoded_len(piece) <= PREPARED_PIECE_BYTES_MAX
     }
 
     /// Reads a piece of an entry; `None` if its shard has no such entry.

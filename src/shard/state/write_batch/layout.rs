@@ -1,7 +1,7 @@
 //! Pure: which names of its root directory the shard of a write batch owns.
 
 use super::WriteBatch;
-use crate::schema::ranges::{Anchor, Layout, reserved_name};
+use crate::schema::ranges::{Anchor, Layout, RangeCount, reserved_name};
 use crate::schema::records::encode;
 use crate::schema::reject::{StepResult, reject};
 use dfs_core::error::{Reason, Result};
@@ -29,8 +29,9 @@ impl WriteBatch<'_> {
         Layout::read_or_entire(self, &self.header)
     }
 
-    /// Stages a layout, which takes effect in the next write batch.
+    /// Stages a layout, which takes effect in the next write batch. It ends the count of a range.
     pub(crate) fn set_layout(&mut self, layout: &Layout) {
+        self.header.extensions.take::<RangeCount>();
         self.header.extensions.set(&Anchor(layout.anchor));
         self.put(Layout::key(layout.anchor), encode(layout));
         self.set_reattached();

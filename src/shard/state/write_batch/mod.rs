@@ -12,7 +12,8 @@
 //! The other files add caches to it (`cached`, `dirs`, `paths`, `intent_cache`), allocate ids
 //! (`ids`), save earlier values for snapshots (`history`), and bound the work of a request (`budget`,
 //! `meter`, `work_limits`). `usage` and `usage_log` count what quotas limit, and `delegation_log`
-//! collects recalls. `bypass` tells which locked versions may be dropped.
+//! collects recalls. `bypass` tells which locked versions may be dropped, and `range_count` follows a
+//! range that is about to be split off.
 
 pub(crate) mod budget;
 mod bypass;
@@ -25,6 +26,7 @@ mod intent_cache;
 mod layout;
 pub(crate) mod meter;
 mod paths;
+pub(crate) mod range_count;
 pub(crate) mod reattachment_log;
 pub(crate) mod usage;
 pub(crate) mod usage_log;
@@ -47,10 +49,13 @@ use dfs_core::types::{Inode, QuotaId, ShardTime};
 use dfs_proto::Rejection;
 use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use meter::Meter;
-use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
+
+/// The most keys that a write batch remembers as absent: those of a full transaction.
+const ABSENT_KEYS_MAX: usize = dfs_core::limits::ATOMIC_BATCH_OPS_MAX;
 
 /// Staged changes over a read view. Created for one batch of committed entries, then finished.
 pub struct WriteBatch<'v> {
@@ -60,6 +65,8 @@ pub struct WriteBatch<'v> {
     /// The layout of the read view. A command that changes it ends the batch.
     layout: Option<Layout>,
     staged: BTreeMap<Bytes, Option<Bytes>>,
+    /// Keys of entries that the view lacks. Such a lookup reads every run, and a prepare step repeats it.
+    absent: RefCell<HashSet<Box<[u8]>>>,
     dirs: DirCache,
     /// The changed rows of quotas. They stay decoded too, because each write changes its owner's.
     changed_quotas: BTreeMap<QuotaId, QuotaRow>,
@@ -127,6 +134,7 @@ impl<'v> WriteBatch<'v> {
             header_before: header.clone(),
             header,
             staged: BTreeMap::new(),
+            absent: RefCell::default(),
             dirs: DirCache::default(),
             changed_quotas: BTreeMap::new(),
             link: OnceCell::new(),
@@ -182,8 +190,12 @@ impl<'v> WriteBatch<'v> {
     }
 
     /// Returns the changes of all commands, in key order.
-    pub fn finish(mut self) -> Vec<RecordChange> {
+    ///
+    /// # Errors
+    /// `corrupt` for a corrupt record.
+    pub fn finish(mut self) -> Result<Vec<RecordChange>> {
         assert_eq!(self.attempts, 0, "invariant 1: an operation is unfinished");
+        self.finish_range_count()?;
         for (inode, dir) in self.dirs {
             if dir.dirty {
                 self.staged
@@ -199,7 +211,7 @@ impl<'v> WriteBatch<'v> {
             self.staged
                 .insert(keys::header(), Some(encode(&self.header)));
         }
-        self.staged.into_iter().collect()
+        Ok(self.staged.into_iter().collect())
     }
 
     /// Runs one operation and rolls it back if it is rejected (invariant 1). Attempts may be nested.
@@ -293,12 +305,25 @@ impl<'v> WriteBatch<'v> {
         debug_assert!(!matches!(key[0], keys::HEADER | keys::DIRS));
         let value = match self.staged.get(key) {
             Some(staged) => staged.clone(),
+            None if key[0] == keys::ENTRIES => self.stored_entry(key)?,
             None => self.view.get(key)?,
         };
         // Whether intents are looked up depends on the earlier commands of the write batch.
         if key[0] != keys::INTENTS {
             let bytes = key.len() + value.as_ref().map_or(0, Bytes::len);
             self.meter.charge_read(bytes)?;
+        }
+        Ok(value)
+    }
+
+    fn stored_entry(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        let mut absent = self.absent.borrow_mut();
+        if absent.contains(key) {
+            return Ok(None);
+        }
+        let value = self.view.get(key)?;
+        if value.is_none() && absent.len() < ABSENT_KEYS_MAX {
+            absent.insert(key.into());
         }
         Ok(value)
     }
@@ -546,7 +571,7 @@ mod tests {
                 })
                 .unwrap();
             prop_assert_eq!(found, in_range(&expected));
-            keyspace.write(batch.finish());
+            keyspace.write(batch.finish().unwrap());
             prop_assert_eq!(keyspace, expected);
         }
 

@@ -13,6 +13,7 @@ use crate::schema::payload::{
     TreePosition,
 };
 use crate::schema::quotas::HistoryItem;
+use crate::schema::ranges::{CountedRange, RangeTotals};
 use crate::schema::records::{Displaced, IdRange, PageIndex};
 use crate::schema::steps::{
     Decision, Freeze, FreezePurpose, Merge, MergeRange, NewShard, Prepare, RecoveryStep, Split,
@@ -129,14 +130,23 @@ fn command_encoding_is_stable() {
         Command::StateMachine(1),
         Command::Split(split.clone()),
         Command::Merge(merge),
-        Command::SplitRange(split, ranges::names()),
+        Command::SplitRange(
+            split,
+            Box::new(CountedRange {
+                id: 8,
+                names: ranges::names(),
+                base: RangeTotals::default(),
+            }),
+        ),
         Command::MergeRange(Box::new(MergeRange {
             time,
             wall,
             user,
             frozen: vec![PARTICIPANT],
             range: ranges::state(),
+            staging: Staging(4),
         })),
+        Command::CountRange(time, ranges::names()),
     ];
     golden_variants("commands", commands);
 }
@@ -229,6 +239,7 @@ fn step_encoding_is_stable() {
         ops: vec![(undelete("/a"), Some(half()))],
         not_empty: [(GroupId(3), Blocker::Entries(4))].into(),
         tokens: vec![leases::token()],
+        piece: None,
     };
     let freeze = Freeze {
         coordinator: GroupId(3),

@@ -334,9 +334,9 @@ fn replay(history: &[(Command, ApplyOutput)], size: usize) -> TestShard {
             apply(&mut alone, command).unwrap();
             assert_eq!(batch.work() - before, alone.work(), "{command:?}");
             let changes = alone.finish();
-            unbatched.write(changes);
+            unbatched.write(changes.unwrap());
         }
-        let changes = batch.finish();
+        let changes = batch.finish().unwrap();
         shard.keyspace.write(changes);
     }
     shard

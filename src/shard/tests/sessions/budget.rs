@@ -26,7 +26,7 @@ fn measure(shard: &mut TestShard, request: Request) -> (Vec<OpResult>, u64) {
     let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
     let results = apply(&mut batch, &command).unwrap().requests.remove(0);
     let work = batch.work();
-    let changes = batch.finish();
+    let changes = batch.finish().unwrap();
     shard.keyspace.write(changes);
     (results, work)
 }

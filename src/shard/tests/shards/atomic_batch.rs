@@ -222,6 +222,7 @@ fn shard_keeps_its_path_while_a_mkdir_of_its_root_is_prepared() {
         ops: vec![(mkdir_all("/s"), None)],
         not_empty: Default::default(),
         tokens: Vec::new(),
+        piece: None,
     }));
     let Ok(TxnOutput::Prepared { participant, .. }) = set.step(shard, prepare) else {
         panic!("not prepared");

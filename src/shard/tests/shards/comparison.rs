@@ -7,9 +7,10 @@ use crate::testing::{
     TestShard, describe, mkdir_all, path, put, remove, rename, set_attrs, set_policy, undelete,
 };
 use crate::tests::content_support::{append, chunks, data, reserve};
+use crate::tests::shards::coordinator::Outcome;
 use crate::tests::shards::shard_set::{ShardSet, policy};
 use dfs_core::error::{Code, Reason};
-use dfs_core::types::{FileVersion, Policy, Precondition, Replacement};
+use dfs_core::types::{FileVersion, GroupId, Policy, Precondition, Replacement};
 use dfs_proto::{AttrChanges, Op, OpResult, Removal};
 use proptest::prelude::*;
 
@@ -30,7 +31,8 @@ enum Step {
     /// One operation, or an atomic batch of several, with the events before and after the commit.
     Request(Vec<Op>, [Interleaving; 2]),
     Split(String),
-    SplitRange(String),
+    /// A split of a range, with the operations during its count.
+    SplitRange(String, Vec<Op>),
     MergeRange(String),
     /// A merge; with `true`, its leader dies before the commit.
     Merge(String, bool),
@@ -44,11 +46,29 @@ struct Comparison {
 }
 
 impl Comparison {
+    fn split_range(&mut self, at: &str, meanwhile: &[Op]) -> Outcome<GroupId> {
+        let run = |both: &mut Self, ops: &[Op]| {
+            for op in ops {
+                both.request(
+                    vec![op.clone()],
+                    [Interleaving::Nothing, Interleaving::Nothing],
+                );
+            }
+        };
+        let (before, after) = meanwhile.split_at(meanwhile.len() / 2);
+        let (parent, dir, names) = self.sharded.range_from(at)?;
+        self.sharded.begin_count(parent, &names)?;
+        run(self, before);
+        let counted = self.sharded.count_range(parent, &dir, names)?;
+        run(self, after);
+        self.sharded.split_counted(parent, &dir, counted)
+    }
+
     fn step(&mut self, step: Step) {
         match step {
             Step::Request(ops, between) => self.request(ops, between),
             Step::Split(at) => drop(self.sharded.split(&at)),
-            Step::SplitRange(at) => drop(self.sharded.split_range(&at)),
+            Step::SplitRange(at, ops) => drop(self.split_range(&at, &ops)),
             Step::MergeRange(at) => drop(self.sharded.merge_range(&at)),
             Step::Merge(at, dies) => {
                 let before_commit = |_: &mut ShardSet| {
@@ -160,7 +180,7 @@ fn any_step(between: BoxedStrategy<Interleaving>) -> impl Strategy<Value = Step>
     prop_oneof![
             14 => (ops, [between.clone(), between]).prop_map(|(ops, it)| Step::Request(ops, it)),
             2 => any_path().prop_map(Step::Split),
-    3 => any_path().prop_map(Step::SplitRange),
+    3 => (any_path(), prop::collection::vec(any_op(), 0..9)).prop_map(|(at, ops)| Step::SplitRange(at, ops)),
     2 => any_path().prop_map(Step::MergeRange),
             1 => (any_path(), prop::bool::weighted(0.2)).prop_map(|(at, dies)| Step::Merge(at, dies)),
             1 => prop_oneof![Just(1_000), Just(1_000_000)].prop_map(Step::Wait),

@@ -139,13 +139,14 @@ impl ShardSet {
         let wall = self.client.wall();
         let mut forbidden = trial::forbidden_ops(&view, &pending.request, now, wall).unwrap();
         forbidden.retain(|_| !mutation.atomic);
-        let mut parts = self.transfer(&mutation.ops, &forbidden)?;
+        let mut piece = None;
+        let mut parts = self.transfer(&mutation.ops, &forbidden, &mut piece)?;
         let own = parts.remove(&pending.coordinator).into_iter().flatten();
         let own = own.filter_map(|(at, half)| Some((at as u32, Role::Move(half?))));
         pending.request.cross_shard.roles = own.collect();
         let mut reattachments = Vec::new();
         for (shard, part) in parts {
-            reattachments.extend(self.prepare_part(pending, shard, part)?);
+            reattachments.extend(self.prepare_part(pending, shard, part, piece.take())?);
         }
         let view = self.state(pending.coordinator);
         let trial = trial::of_request(&view, &pending.request, now, wall).unwrap();
@@ -203,7 +204,13 @@ impl ShardSet {
         Ok(())
     }
 
-    fn transfer(&mut self, ops: &[Op], forbidden: &BTreeSet<usize>) -> Outcome<Parts> {
+    /// The tree of a single rename goes into `piece`, if it is only one.
+    fn transfer(
+        &mut self,
+        ops: &[Op],
+        forbidden: &BTreeSet<usize>,
+        piece: &mut Option<Piece>,
+    ) -> Outcome<Parts> {
         let mut parts = Parts::new();
         for (at, op) in ops.iter().enumerate() {
             let source = self.owner(key_of(op));
@@ -222,14 +229,19 @@ impl ShardSet {
             let sent = if is_local || forbidden.contains(&at) {
                 None
             } else {
-                self.copy(source, from, target)?
+                self.copy(
+                    source,
+                    from,
+                    target,
+                    (ops.len() == 1 && !swaps).then_some(&mut *piece),
+                )?
             };
             if sent.is_none() {
                 add(source, None);
                 continue;
             }
             let back = if swaps {
-                self.copy(target, to, source)?
+                self.copy(target, to, source, None)?
             } else {
                 None
             };
@@ -237,7 +249,7 @@ impl ShardSet {
                 let half = Move {
                     is_target: shard == target,
                     outgoing: out.map(|(fingerprint, _)| fingerprint),
-                    incoming: arriving.map(|(_, incoming)| incoming),
+                    incoming: arriving.and_then(|(_, incoming)| incoming),
                     rejection: None,
                 };
                 add(shard, Some(half));
@@ -267,7 +279,8 @@ impl ShardSet {
         owner: GroupId,
         at: &DfsPath,
         to: GroupId,
-    ) -> Outcome<Option<(u64, Incoming)>> {
+        for_prepare: Option<&mut Option<Piece>>,
+    ) -> Outcome<Option<(u64, Option<Incoming>)>> {
         let mut ids = Renumbering::default();
         let mut resume = None;
         loop {
@@ -281,14 +294,22 @@ impl ShardSet {
                 _ => return Ok(None),
             };
             match export.content {
-                Exported::Junction(incoming) => return Ok(Some((export.fingerprint, incoming))),
+                Exported::Junction(incoming) => {
+                    return Ok(Some((export.fingerprint, Some(incoming))));
+                }
                 Exported::OnlyAsShard => drop(self.split(at.as_str())?),
+                Exported::Piece(piece, None)
+                    if for_prepare.is_some() && ids.staging().is_none() =>
+                {
+                    *for_prepare.unwrap() = Some(piece);
+                    return Ok(Some((export.fingerprint, None)));
+                }
                 Exported::Piece(piece, next) => {
                     self.stage(to, &mut ids, piece)?;
                     resume = next.map(|cursor| (export.fingerprint, cursor));
                     if resume.is_none() {
                         let staged = Incoming::Staged(ids.staging().unwrap());
-                        return Ok(Some((export.fingerprint, staged)));
+                        return Ok(Some((export.fingerprint, Some(staged))));
                     }
                 }
             }
@@ -300,6 +321,7 @@ impl ShardSet {
         pending: &mut Pending,
         shard: GroupId,
         part: Vec<(usize, Option<Move>)>,
+        piece: Option<Piece>,
     ) -> Outcome<Vec<Reattachment>> {
         let Request {
             mutation,
@@ -319,6 +341,7 @@ impl ShardSet {
             ops: ops.collect(),
             not_empty: cross_shard.not_empty.clone(),
             tokens,
+            piece,
         });
         let step = TxnStep::Prepare(prepare);
         let TxnOutput::Prepared {
@@ -464,7 +487,7 @@ impl ShardSet {
         merged
     }
 
-    fn copy_child(&mut self, parent: GroupId, at: &str, child: Participant) -> Outcome<Merge> {
+    pub fn copy_child(&mut self, parent: GroupId, at: &str, child: Participant) -> Outcome<Merge> {
         let mut ids = Renumbering::default();
         let mut cursor = Cursor::default();
         let txn = child.txn;

@@ -9,16 +9,19 @@ use crate::read::{self, ListQuery, UserView};
 use crate::schema::command::Command;
 use crate::schema::cross_shard::Reattachment;
 use crate::schema::keys;
+use crate::schema::ranges::CountedRange;
 use crate::schema::ranges::Layout;
 use crate::schema::steps::{Freeze, FreezePurpose, MergeRange, RecoveryStep, TxnOutput, TxnStep};
 use crate::state::subtree::next_keys;
 use crate::state::transactions::shards_in_transit;
 use crate::testing::*;
+use crate::tests::lease_support::{lease, set_range};
 use crate::txn::survey::survey;
 use crate::txn::{merge_range, split_range};
-use dfs_core::error::Reason;
+use dfs_core::error::{Code, Reason};
 use dfs_core::types::Precondition::Absent;
 use dfs_core::types::{DfsPath, GroupId, Kind, Name, NameRange, RouteKey, SnapshotId, Timestamp};
+use dfs_proto::RangeMode::Exclusive;
 use dfs_proto::{AttrChanges, DirInfo, EntryInfo, Op, Removal};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +29,12 @@ use std::collections::{BTreeMap, BTreeSet};
 impl ShardSet {
     /// Divides the parent directory of a path at its name.
     pub fn split_range(&mut self, at: &str) -> Outcome<GroupId> {
+        let (parent, dir, names) = self.range_from(at)?;
+        self.split_names(parent, &dir, names)
+    }
+
+    /// Makes the parent directory of a path a shard. Returns the owner of its name, and the range from it.
+    pub fn range_from(&mut self, at: &str) -> Outcome<(GroupId, DfsPath, NameRange)> {
         let at = path(at);
         let dir = at.parent().unwrap();
         if !dir.is_root() {
@@ -33,7 +42,7 @@ impl ShardSet {
         }
         let parent = self.owner(RouteKey::entry(&at));
         let names = split_range::names_from(&self.state(parent), &dir, at.name().unwrap());
-        self.split_names(parent, &dir, names.map_err(|why| why.reason.unwrap())?)
+        Ok((parent, dir, names.map_err(|why| why.reason.unwrap())?))
     }
 
     fn split_names(
@@ -42,12 +51,40 @@ impl ShardSet {
         dir: &DfsPath,
         names: NameRange,
     ) -> Outcome<GroupId> {
+        self.begin_count(parent, &names)?;
+        let counted = self.count_range(parent, dir, names)?;
+        self.split_counted(parent, dir, counted)
+    }
+
+    pub fn begin_count(&mut self, parent: GroupId, names: &NameRange) -> Outcome<()> {
+        let begin = Command::CountRange(self.now(), names.clone());
+        self.apply(parent, &begin).requests[0][0].map(drop)
+    }
+
+    pub fn count_range(
+        &self,
+        parent: GroupId,
+        dir: &DfsPath,
+        names: NameRange,
+    ) -> Outcome<CountedRange> {
+        let counted = split_range::count(&self.state(parent), dir, names);
+        Ok(counted.map_err(|why| why.reason.unwrap())?)
+    }
+
+    pub fn split_counted(
+        &mut self,
+        parent: GroupId,
+        dir: &DfsPath,
+        counted: CountedRange,
+    ) -> Outcome<GroupId> {
         let new = self.ids().last().unwrap().next();
-        let handed_over =
-            split_range::plan(&self.state(parent), dir, &names, new).unwrap_or_default();
-        self.commit_split(parent, dir.as_str(), handed_over, |it| {
-            Command::SplitRange(it, names)
-        })?;
+        let handed_over = split_range::plan(&self.state(parent), dir, &counted.names, new);
+        self.commit_split(
+            parent,
+            dir.as_str(),
+            handed_over.unwrap_or_default(),
+            |it| Command::SplitRange(it, Box::new(counted)),
+        )?;
         self.reconcile(new);
         Ok(new)
     }
@@ -59,8 +96,8 @@ impl ShardSet {
             .unwrap()
             .ok_or(Reason::IsRoot)?
             .parent;
-        let reattachment =
-            merge_range::plan(&self.state(parent), shard).map_err(|why| why.reason.unwrap())?;
+        let reattachment = merge_range::plan(&self.state(parent), shard, false)
+            .map_err(|why| why.reason.unwrap())?;
         let user = self.client.user.uid;
         let link = reattachment.from.clone().unwrap();
         let freeze = Box::new(Freeze {
@@ -86,16 +123,19 @@ impl ShardSet {
             )
             .map(drop)
         });
-        let command = Command::MergeRange(Box::new(MergeRange {
-            time: self.now(),
-            wall: self.client.wall(),
-            user,
-            frozen: frozen.clone(),
-            range: read::range_state(&self.state(shard), None)
-                .unwrap()
-                .unwrap(),
-        }));
-        let merged = all_frozen.and_then(|()| self.apply(parent, &command).requests[0][0]);
+        let merged = all_frozen.and_then(|()| {
+            let staging = self.copy_child(parent, at, participant)?.staging;
+            let range = read::range_state(&self.state(shard), None);
+            let command = Command::MergeRange(Box::new(MergeRange {
+                time: self.now(),
+                wall: self.client.wall(),
+                user,
+                frozen: frozen.clone(),
+                range: range.unwrap().unwrap(),
+                staging,
+            }));
+            self.apply(parent, &command).requests[0][0]
+        });
         self.resolve(parent, &frozen);
         merged.map(drop)
     }
@@ -329,21 +369,19 @@ fn version_and_times_of_the_directory_follow_every_range() {
 }
 
 #[test]
-fn range_is_merged_only_if_nothing_would_be_lost() {
+fn range_is_merged_with_its_entries_and_trash_but_not_with_snapshots() {
     let mut set = divided("a h z", "g t");
     let middle = set.at("/d/h");
-    assert_eq!(
-        set.merge_range("/d/g"),
-        Err(Reason::NotEmpty { entries: 1 }.into())
-    );
+    set.op(mkdir("/d/i"));
+    set.op(mkdir("/d/i/j"));
     set.op(remove("/d/h", Removal::File));
-    assert_eq!(set.merge_range("/d/g"), Err(Reason::RangeInUse.into()));
-    set.run_maintenance(true);
     let version = set.dir("/d").version;
     set.merge_range("/d/g").unwrap();
     assert!(set.dir("/d").version > version);
     assert_eq!(set.at("/d/h"), set.at("/d"));
-    assert_eq!(set.names("/d"), "a z");
+    set.check();
+    set.op(undelete("/d/h"));
+    assert_eq!([set.names("/d"), set.names("/d/i")], ["a h i z", "j"]);
     // The last range must not be destroyed with its former parent.
     assert_eq!(read::child_shards(&set.state(middle)), Ok(vec![]));
     assert_eq!(
@@ -355,6 +393,51 @@ fn range_is_merged_only_if_nothing_would_be_lost() {
     set.purge("/d/z");
     assert_eq!(set.merge_range("/d/t"), Err(Reason::RangeInUse.into()));
     set.check();
+}
+
+#[test]
+fn an_advisory_lock_follows_its_file_through_merges_and_splits() {
+    let mut set = divided("a h", "g");
+    let lock = |set: &mut ShardSet, holder| {
+        let Ok(EntryInfo::File(info)) = read::stat(&set.state(set.at("/d/h")), &path("/d/h"))
+        else {
+            panic!("not a file");
+        };
+        let file = ("/d/h", info.etag().id);
+        let locked = set.try_op(lease(set_range(file, holder, 0..1, Some(Exclusive))));
+        locked.map(drop).map_err(|why| why.reason.code())
+    };
+    lock(&mut set, 1).unwrap();
+    set.merge_range("/d/g").unwrap();
+    assert_eq!(lock(&mut set, 2), Err(Code::Locked));
+    set.split_range("/d/g").unwrap();
+    assert_eq!(lock(&mut set, 2), Err(Code::Locked));
+    set.check();
+}
+
+#[test]
+fn a_split_has_the_changes_made_during_its_count_and_needs_its_own_count() {
+    let mut set = divided("a h z", "");
+    set.op(mkdir("/d/i"));
+    set.op(mkdir("/d/j"));
+    let (parent, dir, names) = set.range_from("/d/g").unwrap();
+    set.begin_count(parent, &names).unwrap();
+    let outdated = set.count_range(parent, &dir, names.clone()).unwrap();
+    set.op(mkdir("/d/k"));
+    set.begin_count(parent, &names).unwrap();
+    set.op(mkdir("/d/i/below"));
+    set.op(remove("/d/j", Removal::Tree));
+    let counted = set.count_range(parent, &dir, names).unwrap();
+    set.op(mkdir("/d/b"));
+    set.op(mkdir("/d/i/below/deeper"));
+    set.op(remove("/d/h", Removal::File));
+    set.start_upload("/d/i/upload");
+    set.run_maintenance(true);
+    let refused = set.split_counted(parent, &dir, outdated);
+    assert_eq!(refused, Err(Reason::PreparationOutdated.into()));
+    set.split_counted(parent, &dir, counted).unwrap();
+    set.check();
+    assert_eq!(set.dir("/d").stats.entries, 7);
 }
 
 #[test]

@@ -183,7 +183,7 @@ impl ShardSet {
             (
                 (output, batch.work(), batch.work_for_sizes()),
                 batch.take_split_off(),
-                view.to_stored(batch.finish()).unwrap(),
+                view.to_stored(batch.finish().unwrap()).unwrap(),
             )
         };
         let (output, new, changes) = run(&self.stored(shard));
@@ -225,7 +225,7 @@ impl ShardSet {
             apply(&mut batch, &first).unwrap();
             if !batch.has_new_layout() {
                 assert_eq!(&apply(&mut batch, command).unwrap(), output);
-                let changes = view.to_stored(batch.finish()).unwrap();
+                let changes = view.to_stored(batch.finish().unwrap()).unwrap();
                 records.write(changes);
                 assert!(records == after, "{command:?} after {first:?}");
             }
@@ -285,7 +285,7 @@ impl ShardSet {
         let mut batch = WriteBatch::new(&view).unwrap();
         batch.advance_time(self.now());
         edit(&mut batch);
-        let changes = view.to_stored(batch.finish()).unwrap();
+        let changes = view.to_stored(batch.finish().unwrap()).unwrap();
         self.write_shared(shard, changes.clone());
         self.shards.get_mut(&shard).unwrap().alone.write(changes);
     }

@@ -316,7 +316,7 @@ fn the_most_parts_at_the_deepest_key_fit_in_the_work_budget() {
         let request = client.request(ops.collect());
         crate::apply(&mut batch, &client.proposal(vec![request], Vec::new())).unwrap();
     }
-    let changes = batch.finish();
+    let changes = batch.finish().unwrap();
     shard.keyspace.write(changes);
     shard.seq = client.seq;
     let deep = "/a".repeat(253);

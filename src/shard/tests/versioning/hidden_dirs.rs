@@ -363,7 +363,9 @@ fn it_follows_splits_merges_and_name_ranges() {
     set.merge_with("/b", |_| Ok(())).unwrap();
     assert_eq!(set.tags(F), "1-");
     set.split_range("/b/c").unwrap();
-    assert_eq!(set.merge_range("/b/c"), Err(Reason::RangeInUse.into()));
+    set.merge_range("/b/c").unwrap();
+    assert_eq!(set.tags(F), "1-");
+    set.split_range("/b/c").unwrap();
     set.op(undelete(F));
     assert_eq!(set.tags(F), "1");
 }

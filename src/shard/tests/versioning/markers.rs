@@ -157,7 +157,8 @@ fn the_root_of_a_shard_with_markers_is_not_empty() {
         set.op(remove(F, Removal::File));
         if is_divided {
             set.split_range(F).unwrap();
-            assert_eq!(set.merge_range(F), Err(Reason::RangeInUse.into()));
+            set.merge_range(F).unwrap();
+            set.split_range(F).unwrap();
         }
         set.op(mkdir("/b/e"));
         for op in [

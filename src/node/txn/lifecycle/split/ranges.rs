@@ -12,6 +12,7 @@ use dfs_core::types::{DfsPath, GroupId, Name, NameRange, ReadLevel, RouteKey, Ui
 use dfs_proto::{RangeChange, call};
 use dfs_shard::schema::command::Command;
 use dfs_shard::schema::cross_shard::Reattachment;
+use dfs_shard::schema::ranges::CountedRange;
 use dfs_shard::schema::steps::{Access, AccessKind, FreezePurpose, MergeRange, RangeState};
 use dfs_shard::txn::call::{self as shard_call, QueryCall};
 use dfs_shard::txn::{merge_range, split_range};
@@ -58,6 +59,7 @@ impl Coordinator {
         self: &Arc<Self>,
         dir: &DfsPath,
         at: &Name,
+        require_empty: bool,
         user: Uid,
     ) -> Result<GroupId> {
         let range = self
@@ -69,13 +71,13 @@ impl Coordinator {
             let error = Error::not_found(format!("no name range has {at}")).at(dir);
             return Err(error.hint("`dfs shard ls` lists the ranges"));
         }
-        self.merge_range(range, user)
+        self.merge_range(range, require_empty, user)
             .await
             .map_err(|error| match error.code {
                 Code::NotEmpty => {
                     Error::new(Code::NotEmpty, format!("the range at {at} is not empty"))
                         .at(dir)
-                        .hint("only an empty range can be merged")
+                        .hint("add --with-entries to copy them into the parent shard")
                 }
                 _ => error.at(dir),
             })
@@ -85,6 +87,7 @@ impl Coordinator {
     pub(crate) async fn merge_range(
         self: &Arc<Self>,
         range: GroupId,
+        require_empty: bool,
         user: Uid,
     ) -> Result<GroupId> {
         self.retry_boundary_change(|| async move {
@@ -92,8 +95,15 @@ impl Coordinator {
                 .state_of_range(range, shard_call::RangeState(None))
                 .await?;
             let parent = state.parent.ok_or_else(unexpected_response)?;
-            self.change_range(parent, RangeChange::Merge(range), user)
-                .await
+            self.change_range(
+                parent,
+                RangeChange::Merge {
+                    range,
+                    require_empty,
+                },
+                user,
+            )
+            .await
         })
         .await
     }
@@ -146,8 +156,11 @@ impl Coordinator {
                 let names = shard.read(ReadLevel::Linearizable, names).await?;
                 self.split_names(&shard, dir, names, user).await
             }
-            RangeChange::Merge(range) => self
-                .merge_child_range(&shard, range, user)
+            RangeChange::Merge {
+                range,
+                require_empty,
+            } => self
+                .merge_child_range(&shard, range, require_empty, user)
                 .await
                 .map(|()| range),
         }
@@ -161,51 +174,63 @@ impl Coordinator {
         names: NameRange,
         user: Uid,
     ) -> Result<GroupId> {
+        let counted = Self::count_range(shard, dir.clone(), names.clone()).await?;
         self.recall(shard.id, Access::tree(dir.clone(), AccessKind::Change))
             .await?;
         let _drained = self.drain(shard, None).await?;
         // Validate first, so that the root group allocates no ids in vain.
         let path = dir.clone();
-        let range = names.clone();
         let id = shard.id;
-        let validate = move |view: &GroupView| split_range::plan(view, &path, &range, id);
+        let validate = move |view: &GroupView| split_range::plan(view, &path, &names, id);
         shard.read(ReadLevel::Linearizable, validate).await?;
         let new = self
             .allocate_shard_ids(&shard.raft, user, SplitPurpose::General)
             .await?;
-        self.split_off(shard, dir, Some(names), new, user).await
+        self.split_off(shard, dir, Some(counted), new, user).await
+    }
+
+    /// Counts a range while writes to it go on.
+    async fn count_range(shard: &Group, dir: DfsPath, names: NameRange) -> Result<CountedRange> {
+        let begin = Command::CountRange(shard.proposer.time(), names.clone());
+        let begun = Self::propose_boundary_change(shard, shard.proposer.leadership(), &begin).await;
+        (begun.map_err(Error::without_effect)?).map_err(|why| why.reason.at(&dir))?;
+        let count = move |view: &GroupView| split_range::count(view, &dir, names);
+        shard.read_in_background(count).await
     }
 
     async fn merge_child_range(
         self: &Arc<Self>,
         shard: &Arc<Group>,
         range: GroupId,
+        require_empty: bool,
         user: Uid,
     ) -> Result<()> {
-        let plan = move |view: &GroupView| merge_range::plan(view, range);
+        let plan = move |view: &GroupView| merge_range::plan(view, range, require_empty);
         let reattachment = shard.read(ReadLevel::Linearizable, plan).await?;
         let leadership = shard.proposer.leadership();
         let (frozen, children) = self
             .freeze(shard.id, user, reattachment, FreezePurpose::MergeRange)
             .await?;
-        let txn = frozen.participant.txn;
+        let child = frozen.participant;
         let mut prepared = PreparedTxns::default();
         prepared.waiting.push(frozen);
         let handover =
             |it: Reattachment| Some(Reattachment::handover(it.shard, it.from?, shard.id));
         let children = children.into_iter().filter_map(handover).collect();
         let proposed = async {
+            let (staging, _) = self.stage_child(shard, child, &mut prepared).await?;
+            // Not earlier, because they may be busy.
             let frozen = self.freeze_trees(shard, user, children, &mut prepared);
             frozen.await.map_err(Obstacle::into_error)?;
-            self.adopt_slots(shard, range, txn).await?;
             let command = Command::MergeRange(Box::new(MergeRange {
                 range: self
-                    .state_of_range(range, shard_call::MergeRange(txn))
+                    .state_of_range(range, shard_call::MergeRange(child.txn))
                     .await?,
                 time: shard.proposer.time(),
                 wall: self.env.clock.wall().into(),
                 user,
                 frozen: prepared.participants(),
+                staging,
             }));
             Self::propose_boundary_change(shard, leadership, &command).await
         };

@@ -100,10 +100,11 @@ pub fn children(log: &mut Recorder) {
     log.run("merge it", |set| set.merge("/q/s"));
     log.op("put /r/n", put("/r/n", "n", Absent));
     log.run("divide /r at m", |set| set.split_range("/r/m"));
-    log.run("merge a full range", |set| set.merge_range("/r/m"));
+    log.op("mkdir /r/o", mkdir("/r/o"));
     log.op("rename out of the range", rename("/r/n", "/r/a", Never));
     log.run("divide /r at x", |set| set.split_range("/r/x"));
     log.run("merge an empty range", |set| set.merge_range("/r/x"));
+    log.run("merge a full range", |set| set.merge_range("/r/m"));
     new_shard(log, "/b/d");
     log.op(
         "enable Object Lock",

@@ -219,10 +219,10 @@ proptest! {
             let mut alone = WriteBatch::new(&shard.keyspace).unwrap();
             prop_assert_eq!(step(&mut together), step(&mut alone));
             let changes = alone.finish();
-            shard.keyspace.write(changes);
+            shard.keyspace.write(changes.unwrap());
         }
         let changes = together.finish();
-        start.write(changes);
+        start.write(changes.unwrap());
         shard.check();
         prop_assert_eq!(start, shard.keyspace);
     }

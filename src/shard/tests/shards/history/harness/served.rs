@@ -163,7 +163,7 @@ fn with_name(shard: &MemKeyspace, id: SnapshotId) -> MemKeyspace {
     let mut batch = WriteBatch::new(shard).unwrap();
     home::put(&mut batch, &Name::parse("s").unwrap(), &snapshot);
     let mut named = shard.clone();
-    named.write(batch.finish());
+    named.write(batch.finish().unwrap());
     named
 }
 
