@@ -25,8 +25,8 @@ const POSTPONED_FACTOR_MAX: u32 = 15;
 /// rewrite fit into the reserved space.
 const LOW_SPACE_SPEEDUP: u32 = 8;
 
-/// Disk space that a flush may need for each byte of the memtable: a block of 16 KiB for each deletion.
-const FLUSH_SPACE_FACTOR: u64 = 256;
+/// Disk space that a flush may need for each byte of the memtable: a block of 32 KiB for each deletion.
+const FLUSH_SPACE_FACTOR: u64 = 512;
 
 /// A flush is postponed only while this much space would remain after it. Uploads to the same disk
 /// go on during a long flush, and must not take the space that it needs.

@@ -25,7 +25,7 @@ const PAGE_BYTES: usize = 4_096;
 const PAGE_HEADER_BYTES: usize = 16;
 /// A block of long records grows until at most one in this many bytes of its pages is unused. It
 /// then has at most as many pages, and one more record. A deletion rewrites all of that.
-const UNUSED_SHARE: usize = 5;
+const UNUSED_SHARE: usize = 8;
 /// A block with more bytes of keys takes no further page. A key that shortens the prefix lengthens all
 /// suffixes, whose ends must fit 16 bits.
 const GROWING_KEY_BYTES_MAX: usize = 2 * PAGE_BYTES;

@@ -12,6 +12,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+type Record = (Vec<u8>, Vec<u8>);
 type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 fn key(keyspace: u8, table: u8, number: u32) -> Vec<u8> {
@@ -48,11 +49,7 @@ fn run_count(engine: &dyn KvEngine) -> usize {
 }
 
 /// Returns what a scan has visited, also if it has failed.
-fn scan(
-    reader: &RunReader,
-    from: &[u8],
-    to: Option<&[u8]>,
-) -> (Vec<(Vec<u8>, Vec<u8>)>, Result<()>) {
+fn scan(reader: &RunReader, from: &[u8], to: Option<&[u8]>) -> (Vec<Record>, Result<()>) {
     let mut found = Vec::new();
     let result = reader.scan(from, to, &mut |key, value| {
         found.push((key.to_vec(), value.to_vec()));
@@ -220,7 +217,7 @@ fn a_block_has_these_bytes_and_detects_any_change_outside_its_values() {
     assert_eq!(last_key, key(1, 2, 345));
     assert_eq!(
         &bytes[8..],
-        b"\x02\0\x06\0\x01\0\x01\0\0\0\x03\0\x03\0\0\0045abc"
+        b"\x02\0\x06\0\x01\0\x01\0\0\0\x03\0\x03\0\0\x00045abc"
     );
     assert!(Block::parse(&last_key, &bytes).is_some());
     assert!(Block::parse(&key(1, 2, 346), &bytes).is_none());
@@ -246,10 +243,7 @@ fn keys_whose_common_prefix_shrinks_make_valid_blocks() {
 
 #[test]
 fn random_keys_of_any_size_fill_their_pages_and_make_few_runs() {
-    // In LMDB's own leaves and overflow pages, the last two would take twice their size.
-    for (value_bytes, records, each_max) in
-        [(60, 2_000, 97), (2_100, 60, 3_000), (4_104, 30, 5_500)]
-    {
+    for (value_bytes, records) in [(60, 2_000), (2_100, 60), (4_104, 30)] {
         let dir = tempfile::tempdir().unwrap();
         let engine = LmdbEngine::open(dir.path(), 1 << 30).unwrap();
         for flush in 0..40 {
@@ -266,6 +260,9 @@ fn random_keys_of_any_size_fill_their_pages_and_make_few_runs() {
         }
         let used = engine.used_bytes().unwrap() - engine.free_bytes().unwrap();
         let each = used as usize / (40 * records as usize);
-        assert!(each < each_max, "{each} bytes for {value_bytes}");
+        assert!(
+            each < (value_bytes + 15) * 13 / 10,
+            "{each} bytes for {value_bytes}"
+        );
     }
 }
