@@ -1,16 +1,31 @@
 //! Reads and writes the file that holds the newest cluster view.
 
-use crate::cluster::view::{FILE, SavedTimes};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
+use dfs_core::types::{ShardTime, WallTime};
 use dfs_env::{Env, OpenMode};
 use dfs_proto::ClusterView;
 use dfs_store::replace::replace;
+use serde::{Deserialize, Serialize};
 use std::path::Path;
 
+/// File in the data directory that holds the newest view, so that a restarted node can find its
+/// peers.
+pub const FILE: &str = "cluster.view";
 /// Far more than the view of the largest cluster, with all its epochs.
 const FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// The times that are saved with the view, so that a restart renews neither the trust in its users
+/// nor expired tickets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedTimes {
+    /// Cluster time, at most `SAVE_INTERVAL` before the node stopped.
+    pub cluster: ShardTime,
+    /// When the root leader last confirmed the view; `None`: never. No other clock outlasts a
+    /// restart.
+    pub confirmed: Option<WallTime>,
+}
 
 /// Replaces the view file with a view that no root leader has confirmed.
 pub async fn save(env: &Env, path: &Path, view: &ClusterView) -> Result<()> {

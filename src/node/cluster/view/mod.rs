@@ -18,7 +18,7 @@ pub(crate) mod locations;
 pub(crate) mod reports;
 
 pub use epochs::ring_epoch;
-pub use file::{load, load_with_times, save};
+pub use file::{FILE, SavedTimes, load, load_with_times, save};
 
 use crate::cluster::tickets::Tickets;
 use crate::cluster::topology::domains::Domains;
@@ -30,7 +30,7 @@ use bytes::Bytes;
 use dfs_core::config::cluster::{Setting, Values};
 use dfs_core::error::Result;
 use dfs_core::types::{
-    ClusterId, ClusterIncarnation, Epoch, Extensions, GroupId, NodeId, ShardTime, WallTime,
+    ClusterId, ClusterIncarnation, Epoch, Extensions, GroupId, NodeId, ShardTime,
 };
 use dfs_env::Env;
 use dfs_proto::{
@@ -41,15 +41,11 @@ use dfs_ring::OpenEpochs;
 use dfs_root::TicketKey;
 use dfs_store::replace::replace;
 use parking_lot::{Mutex, RwLock};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// File in the data directory that holds the newest view, so that a restarted node can find its
-/// peers.
-pub const FILE: &str = "cluster.view";
 /// How long the users of a view are trusted after the root leader has last confirmed it. A
 /// revocation can go unheard for this long.
 const USERS_TRUSTED_FOR: Duration = Duration::from_secs(3_600);
@@ -58,17 +54,6 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// How long a worker thread may take for the rings of a view. A ring takes a millisecond for each node.
 const RING_WAIT_MIN: Duration = Duration::from_secs(1);
 const RING_WAIT_PER_NODE: Duration = Duration::from_millis(5);
-
-/// The times that are saved with the view, so that a restart renews neither the trust in its users
-/// nor expired tickets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SavedTimes {
-    /// Cluster time, at most `SAVE_INTERVAL` before the node stopped.
-    pub cluster: ShardTime,
-    /// When the root leader last confirmed the view; `None`: never. No other clock outlasts a
-    /// restart.
-    pub confirmed: Option<WallTime>,
-}
 
 /// How current the view is, and when it is saved next.
 #[derive(Default)]
@@ -484,7 +469,8 @@ mod tests {
         minutes(2).await;
         assert!(!views.are_users_trusted(&env) && !restarted.are_users_trusted(&env));
         assert!(!restart(|_| {}).await.are_users_trusted(&env));
-        let set_back = restart(|times| times.confirmed = Some(WallTime(i64::MAX))).await;
+        let set_back =
+            restart(|times| times.confirmed = Some(dfs_core::types::WallTime(i64::MAX))).await;
         assert!(!set_back.are_users_trusted(&env));
         restarted.confirm(&env);
         assert!(restarted.are_users_trusted(&env));
