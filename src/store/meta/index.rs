@@ -6,7 +6,7 @@
 //! arena only if these bytes are equal. Source: G. Graefe, "Modern B-Tree Techniques" (2011), on
 //! fence keys, prefix truncation and "poor man's normalized keys".
 
-use crate::meta::arena::{Address, Arena};
+use crate::meta::arena::{Address, Arena, Record};
 use std::cmp::Ordering;
 
 /// Entries in one leaf. An insertion moves half of them on average.
@@ -31,6 +31,10 @@ struct Leaf {
     /// Zero in the last leaf.
     prefix_len: usize,
     entries: Vec<Entry>,
+    /// How many of its records are not deletions.
+    values: usize,
+    /// No deletion in it has a higher sequence number.
+    deleted_at: u64,
 }
 
 struct Entry {
@@ -44,6 +48,14 @@ struct Entry {
 pub(super) struct Position {
     leaf: usize,
     slot: usize,
+}
+
+impl Position {
+    /// Returns the position after one that a search has found.
+    pub fn next(self) -> Position {
+        let slot = self.slot + 1;
+        Position { slot, ..self }
+    }
 }
 
 impl Default for Index {
@@ -86,8 +98,12 @@ impl Index {
     }
 
     /// Replaces that address with the address of another record of the same key.
-    pub fn set(&mut self, at: Position, address: Address) {
-        self.leaves[at.leaf].entries[at.slot].address = address;
+    /// `had_value`: the previous record was not a deletion.
+    pub fn set(&mut self, arena: &Arena, at: Position, address: Address, had_value: bool) {
+        let leaf = &mut self.leaves[at.leaf];
+        leaf.entries[at.slot].address = address;
+        leaf.values -= usize::from(had_value);
+        leaf.count(arena.get(address));
     }
 
     /// Adds a record at the position that a failed search for its key has returned.
@@ -98,6 +114,7 @@ impl Index {
             address,
         };
         leaf.entries.insert(at.slot, entry);
+        leaf.count(arena.get(address));
         self.len += 1;
         if leaf.entries.len() == LEAF_KEYS_MAX {
             self.split(arena, at.leaf);
@@ -105,25 +122,40 @@ impl Index {
     }
 
     /// Returns the addresses in key order, starting at a position.
-    pub fn iter_from(&self, at: Position) -> impl Iterator<Item = Address> {
-        let first = &self.leaves[at.leaf].entries[at.slot..];
-        let others = self.leaves[at.leaf + 1..].iter();
-        let entries = first.iter().chain(others.flat_map(|leaf| &leaf.entries));
+    /// Leaves out the leaves that lie below the key `skips.0` and have had only deletions since the
+    /// sequence number `skips.1`.
+    pub fn iter_from(&self, at: Position, skips: (&[u8], u64)) -> impl Iterator<Item = Address> {
+        let (below, sequence) = skips;
+        let kept = (at.leaf..self.leaves.len()).filter(move |number| {
+            let leaf = &self.leaves[*number];
+            let is_below = || (self.leaves.get(number + 1)).is_some_and(|it| *it.fence <= *below);
+            leaf.values > 0 || leaf.deleted_at > sequence || !is_below()
+        });
+        let entries = kept.flat_map(move |number| {
+            let from = if number == at.leaf { at.slot } else { 0 };
+            &self.leaves[number].entries[from..]
+        });
         entries.map(|entry| entry.address)
     }
 
     /// Returns all addresses in key order.
     pub fn iter(&self) -> impl Iterator<Item = Address> {
-        self.iter_from(Position { leaf: 0, slot: 0 })
+        let entries = self.leaves.iter().flat_map(|leaf| &leaf.entries);
+        entries.map(|entry| entry.address)
     }
 
     fn split(&mut self, arena: &Arena, at: usize) {
         let lower = &mut self.leaves[at];
         let entries = lower.entries.split_off(LEAF_KEYS_MAX / 2);
+        let has_value = |entry: &&Entry| arena.get(entry.address).value.is_some();
+        let values = entries.iter().filter(has_value).count();
+        lower.values -= values;
         let mut upper = Leaf {
             fence: arena.key(entries[0].address).into(),
             prefix_len: lower.prefix_len,
             entries,
+            values,
+            deleted_at: lower.deleted_at,
         };
         lower.end_at(arena, &upper.fence);
         if let Some(next) = self.leaves.get(at + 1) {
@@ -134,6 +166,13 @@ impl Index {
 }
 
 impl Leaf {
+    fn count(&mut self, added: Record<'_>) {
+        match added.value {
+            Some(_) => self.values += 1,
+            None => self.deleted_at = self.deleted_at.max(added.sequence),
+        }
+    }
+
     /// Adapts the prefix and the abbreviated keys to the fence of the next leaf.
     fn end_at(&mut self, arena: &Arena, next_fence: &[u8]) {
         let pairs = self.fence.iter().zip(next_fence);
@@ -169,7 +208,6 @@ fn compare(mut one: &[u8], mut other: &[u8]) -> Ordering {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::meta::arena::Record;
     use proptest::collection::vec;
     use proptest::prelude::*;
     use std::collections::BTreeSet;
@@ -191,7 +229,7 @@ mod tests {
             for key in keys.iter().map(Vec::as_slice) {
                 let found = index.search(&arena, key);
                 let (Ok(at) | Err(at)) = found;
-                let next = index.iter_from(at).take(2).map(|it| arena.key(it));
+                let next = index.iter_from(at, (&[], 0)).take(2).map(|it| arena.key(it));
                 prop_assert!(next.eq(model.range::<&[u8], _>(key..).take(2).copied()));
                 prop_assert_eq!(found.is_err(), model.insert(key));
                 if found.is_err() {

@@ -47,10 +47,11 @@ impl Memtable {
             }
         };
         let previous = self.index.get(position);
+        let had_value = self.arena.get(previous).value.is_some();
         let is_visible = |from: u64, to: u64| from < to && views.range(from..to).next().is_some();
         if !is_visible(self.arena.get(previous).sequence, record.sequence) {
             let address = self.arena.replace(previous, record);
-            return self.index.set(position, address);
+            return self.index.set(&self.arena, position, address, had_value);
         }
         let older = self.older.entry(record.key.into()).or_insert_with(|| {
             self.older_bytes += record.key.len() + OLDER_ENTRY_BYTES;
@@ -66,7 +67,8 @@ impl Memtable {
             }
             until = from;
         }
-        self.index.set(position, self.arena.push(record));
+        let address = self.arena.push(record);
+        self.index.set(&self.arena, position, address, had_value);
     }
 
     /// Returns the newest version at or before `sequence` of the key whose newest record is given.
@@ -91,21 +93,26 @@ impl Memtable {
     /// Copies the keys in `from..to` with their values as of `sequence`, and stops once it has
     /// `bytes_max` bytes. Also returns whether there may be more. The start is exclusive if
     /// `from.1` is true.
+    ///
+    /// Deletions below `deletions_from` are left out, and take next to no time. A table of short-lived
+    /// records, such as intents, consists of little else.
     pub fn range(
         &self,
         from: (&[u8], bool),
         to: &[u8],
+        deletions_from: &[u8],
         sequence: u64,
         bytes_max: usize,
     ) -> (Vec<(Bytes, Option<Bytes>)>, bool) {
-        let (position, skipped) = match self.index.search(&self.arena, from.0) {
-            Ok(position) => (position, usize::from(from.1)),
-            Err(position) => (position, 0),
+        let position = match self.index.search(&self.arena, from.0) {
+            Ok(position) if from.1 => position.next(),
+            Ok(position) | Err(position) => position,
         };
-        let visible = (self.index.iter_from(position).skip(skipped))
+        let visible = (self.index.iter_from(position, (deletions_from, sequence)))
             .map(|at| self.arena.get(at))
             .take_while(|newest| newest.key < to)
-            .filter_map(|newest| self.as_of(newest, sequence));
+            .filter_map(|newest| self.as_of(newest, sequence))
+            .filter(|record| record.value.is_some() || record.key >= deletions_from);
         let mut found = Vec::new();
         let mut bytes = 0;
         for record in visible {
@@ -138,11 +145,12 @@ mod tests {
     type Model = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
     /// Reads everything in steps, as a scan does.
-    fn scan(memtable: &Memtable, sequence: u64) -> Model {
+    fn scan(memtable: &Memtable, deletions_from: &[u8], sequence: u64) -> Model {
         let mut all = Model::new();
         let mut from = (Bytes::new(), false);
         loop {
-            let (found, more) = memtable.range((&from.0, from.1), &[0xff], sequence, 500);
+            let (found, more) =
+                memtable.range((&from.0, from.1), &[0xff], deletions_from, sequence, 500);
             for (key, value) in found {
                 assert!(from.0 < key, "keys come in order, once");
                 all.insert(key.to_vec(), value.map(Vec::from));
@@ -188,13 +196,38 @@ mod tests {
             assert!(memtable.newest().map(|it| it.key).eq(model.keys().map(Vec::as_slice)));
             states.insert(u64::MAX, model);
             for (sequence, state) in &states {
-                assert!(scan(&memtable, *sequence) == *state, "at {sequence}");
+                assert!(scan(&memtable, &[], *sequence) == *state, "at {sequence}");
                 for key in (0u16..2_000).map(u16::to_be_bytes) {
                     let expected = state.get(&key[..]).map(Option::as_deref);
                     assert_eq!(memtable.get(&key, *sequence), expected);
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_scan_skips_unneeded_deletions_but_no_value_that_it_can_see() {
+        let mut memtable = Memtable::default();
+        let views = BTreeMap::from([(1, 1)]);
+        let keys = Vec::from_iter((0u16..5_000).map(u16::to_be_bytes));
+        let kept = &keys[2_500];
+        for (sequence, value) in [(1, Some(&b"x"[..])), (2, None)] {
+            for key in keys.iter().filter(|key| value.is_some() || *key != kept) {
+                let record = Record {
+                    sequence,
+                    key,
+                    value,
+                };
+                memtable.insert(record, &views);
+            }
+        }
+        let bound = &keys[4_000];
+        assert_eq!(scan(&memtable, bound, 1).len(), keys.len());
+        let expected = [kept].into_iter().chain(&keys[4_000..]);
+        assert!(scan(&memtable, bound, 2).keys().eq(expected));
+        let (Ok(first) | Err(first)) = memtable.index.search(&memtable.arena, &[]);
+        let visited = memtable.index.iter_from(first, (bound, 2)).count();
+        assert!(visited < 1_000 + 2 * 256, "{visited}");
     }
 
     #[test]

@@ -411,7 +411,7 @@ impl MetaStore {
         let has_changes = |memtable: &SharedMemtable| {
             !memtable
                 .read()
-                .range((&start, false), &end, u64::MAX, 1)
+                .range((&start, false), &end, &start, u64::MAX, 1)
                 .0
                 .is_empty()
         };

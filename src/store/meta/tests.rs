@@ -14,6 +14,7 @@ use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Inode, Keyspace, LogIndex, ReplicaId};
 use dfs_env::{KvEngine, KvOp, KvRead};
 use parking_lot::Mutex;
+use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -246,6 +247,47 @@ proptest! {
                     prop_assert_eq!(found.as_ref(), expected.get(&vec![key]));
                 }
             }
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// Three layers: the engine, the frozen memtable and the active one. Each range of keys is written
+    /// or deleted, so that entire leaves of the index have only deletions.
+    #[test]
+    fn long_ranges_of_deletions_hide_exactly_their_records(
+        layers in vec(vec((0u16..2_000, 1u16..900, any::<bool>()), 1..6), 3),
+    ) {
+        let meta = store(Arc::default());
+        meta.add_replica(replica(1, 1), vec![]);
+        let mut now = Map::new();
+        let mut views = Vec::new();
+        let mut index = 1;
+        for (layer, ranges) in layers.into_iter().enumerate() {
+            match layer {
+                1 => flush(&meta),
+                2 => drop(meta.freeze()),
+                _ => {}
+            }
+            for (first, count, is_written) in ranges {
+                index += 1;
+                let value = is_written.then(|| vec![index as u8]);
+                let mut changes = Vec::new();
+                for key in (first..first + count).map(|it| it.to_be_bytes().to_vec()) {
+                    match &value {
+                        Some(value) => now.insert(key.clone(), value.clone()),
+                        None => now.remove(&key),
+                    };
+                    changes.push((key.into(), value.clone().map(Bytes::from)));
+                }
+                meta.publish(REPLICA, applied_at(index), changes).unwrap();
+                views.push((meta.view(single_keyspace(1)).unwrap(), now.clone()));
+            }
+        }
+        for (view, expected) in &views {
+            prop_assert!(all(view, &[], None) == *expected);
         }
     }
 }

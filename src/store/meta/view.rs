@@ -156,13 +156,19 @@ impl MergeIterator<'_> {
         Ok(true)
     }
 
+    /// Refills the empty cursors. `stored` is the engine's next key. A deletion below the next key of
+    /// every older layer hides nothing, and is skipped.
+    fn fill(&mut self, stored: Option<&[u8]>) {
+        let mut lowest = stored.unwrap_or(self.end);
+        for cursor in self.cursors.iter_mut().rev() {
+            cursor.fill(self.sequence, self.end, lowest);
+            lowest = cursor.peek().map_or(lowest, |key| lowest.min(key));
+        }
+    }
+
     /// Takes the next entry, if its key is below `bound`.
     fn next_below(&mut self, bound: Option<&[u8]>) -> Option<(Bytes, Option<Bytes>)> {
-        let sequence = self.sequence;
-        let end = self.end;
-        self.cursors
-            .iter_mut()
-            .for_each(|cursor| cursor.fill(sequence, end));
+        self.fill(bound);
         let heads = self.cursors.iter().enumerate();
         let (lowest, newest) = heads.filter_map(|(at, it)| Some((it.peek()?, at))).min()?;
         if bound.is_some_and(|bound| lowest[..] >= *bound) {
@@ -178,11 +184,9 @@ impl MergeIterator<'_> {
     /// Takes the newest version of `key`, if a memtable has one. All lower keys must have been
     /// taken.
     fn take(&mut self, key: &[u8]) -> Option<Option<Bytes>> {
-        let sequence = self.sequence;
-        let end = self.end;
+        self.fill(Some(key));
         let mut newest = None;
         for cursor in &mut self.cursors {
-            cursor.fill(sequence, end);
             if cursor.peek().is_some_and(|at| at[..] == *key) {
                 let (_, value) = cursor.buffered.pop_front().expect("peeked");
                 newest.get_or_insert(value);
@@ -213,14 +217,12 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn fill(&mut self, sequence: u64, end: &[u8]) {
+    fn fill(&mut self, sequence: u64, end: &[u8], deletions_from: &[u8]) {
         if self.buffered.is_empty() && self.more {
-            let from = &self.from.0;
-            let skip_first = self.from.1;
+            let from = (&self.from.0[..], self.from.1);
+            let memtable = self.memtable.read();
             let (found, more) =
-                self.memtable
-                    .read()
-                    .range((from, skip_first), end, sequence, self.step_bytes);
+                memtable.range(from, end, deletions_from, sequence, self.step_bytes);
             self.step_bytes = SCAN_STEP_BYTES_MAX.min(2 * self.step_bytes);
             if let Some((last, _)) = found.last() {
                 self.from = (last.clone(), true);
