@@ -1,8 +1,11 @@
-//! Pure: the memory of a memtable. Records lie one after the other in large blocks, so a record
+//! The memory of a memtable. Records lie one after the other in large blocks, so a record
 //! costs no allocation, and a flush frees a few blocks instead of countless small objects.
 //!
 //! A record is `sequence u64, key length u32, value length u32, key, value`. A deletion has
 //! `u32::MAX` as its value length.
+
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// Size of a block.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -52,9 +55,34 @@ pub(super) struct Arena {
     /// The block that takes the next small record.
     open: Option<usize>,
     bytes: usize,
+    /// The empty blocks that the node's earlier arenas have left. The allocator would return them to the
+    /// kernel, and faulting them in again took a tenth of a busy node's time.
+    free_list: Arc<Mutex<Vec<Vec<u8>>>>,
+}
+
+impl Drop for Arena {
+    fn drop(&mut self) {
+        let blocks = self.blocks.drain(..);
+        let mut reusable = Vec::from_iter(blocks.filter(|it| it.capacity() == BLOCK_BYTES));
+        reusable.iter_mut().for_each(Vec::clear);
+        // Replaces the list, so that it never has more than the blocks of one arena.
+        std::mem::swap(&mut *self.free_list.lock(), &mut reusable);
+    }
 }
 
 impl Arena {
+    /// Returns an empty arena that reuses the blocks of this one, once it is dropped.
+    pub fn successor(&self) -> Arena {
+        let mut next = Arena::default();
+        next.free_list = self.free_list.clone();
+        next
+    }
+
+    /// Takes the blocks that wait to be reused.
+    pub fn take_free_blocks(&self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut *self.free_list.lock())
+    }
+
     /// Returns the size of all blocks, without the free part of the open one.
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -123,7 +151,9 @@ impl Arena {
             }
             self.bytes += free;
         }
-        self.blocks.push(Vec::with_capacity(BLOCK_BYTES));
+        let reused = self.free_list.lock().pop();
+        self.blocks
+            .push(reused.unwrap_or_else(|| Vec::with_capacity(BLOCK_BYTES)));
         self.open = Some(new);
         new
     }

@@ -72,6 +72,13 @@ impl MetaStore {
         Ok(stats)
     }
 
+    /// Frees the memory of the last flushed memtable, which the active one would otherwise reuse.
+    pub fn release_free_blocks(&self) {
+        let blocks = self.state.read().active.read().take_free_blocks();
+        // Not under the locks, which every publish needs.
+        drop(blocks);
+    }
+
     /// Runs one step of a merge of sorted runs, if one is due. Returns what is left to do. It does nothing
     /// for a backlog below `least`.
     ///
@@ -161,7 +168,8 @@ impl MetaStore {
         if replicas.is_empty() && state.active.read().len() == 0 {
             return None;
         }
-        let memtable = std::mem::take(&mut state.active);
+        let next = Arc::new(state.active.read().successor().into());
+        let memtable = std::mem::replace(&mut state.active, next);
         state.frozen = Some(memtable.clone());
         state.frozen_count += 1;
         self.frozen_replicas.lock().clone_from(&replicas);

@@ -28,6 +28,19 @@ pub(super) struct Memtable {
 }
 
 impl Memtable {
+    /// Returns an empty memtable that reuses the memory of this one, once it is dropped.
+    pub fn successor(&self) -> Memtable {
+        Memtable {
+            arena: self.arena.successor(),
+            ..Memtable::default()
+        }
+    }
+
+    /// Takes the memory that earlier memtables have left for this one.
+    pub fn take_free_blocks(&self) -> Vec<Vec<u8>> {
+        self.arena.take_free_blocks()
+    }
+
     /// Returns the approximate memory use in bytes.
     pub fn bytes(&self) -> usize {
         self.arena.bytes() + self.index.bytes() + self.older_bytes
@@ -228,6 +241,29 @@ mod tests {
         let (Ok(first) | Err(first)) = memtable.index.search(&memtable.arena, &[]);
         let visited = memtable.index.iter_from(first, (bound, 2)).count();
         assert!(visited < 1_000 + 2 * 256, "{visited}");
+    }
+
+    #[test]
+    fn a_memtable_reuses_the_blocks_of_a_dropped_one_until_they_are_taken() {
+        let fill = |memtable: &mut Memtable, records: u16| {
+            for key in (0..records).map(u16::to_be_bytes) {
+                let record = Record {
+                    sequence: 1,
+                    key: &key,
+                    value: Some(&[7; 30_000]),
+                };
+                memtable.insert(record, &BTreeMap::new());
+            }
+        };
+        let mut first = Memtable::default();
+        fill(&mut first, 80);
+        let mut second = first.successor();
+        drop(first);
+        fill(&mut second, 16);
+        assert_eq!(second.get(&[0, 15], 1), Some(Some(&[7; 30_000][..])));
+        // A block takes eight of these records.
+        assert_eq!(second.take_free_blocks().len(), 8);
+        assert!(second.take_free_blocks().is_empty());
     }
 
     #[test]

@@ -98,6 +98,8 @@ impl FlushTimer {
 #[derive(Default)]
 pub(crate) struct FlushWorker {
     timer: FlushTimer,
+    /// The size of the memtable at the previous check.
+    previous_bytes: usize,
 }
 
 impl Worker for FlushWorker {
@@ -129,6 +131,9 @@ impl FlushWorker {
             after /= LOW_SPACE_SPEEDUP;
         }
         let bytes = store.active_bytes();
+        if bytes.abs_diff(std::mem::replace(&mut self.previous_bytes, bytes)) < BUSY_GROWTH_BYTES {
+            store.release_free_blocks();
+        }
         let available = match replicas.storage.last_space() {
             Some(space) if !replicas.storage.is_low_on_space() => space.available,
             _ => 0,
