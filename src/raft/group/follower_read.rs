@@ -104,7 +104,7 @@ impl RaftGroup {
         }
     }
 
-    /// Tells openraft that an entry is committed, which a busy leader would do up to 100 ms later
+    /// Tells openraft that an entry is committed, which a busy leader would do up to a heartbeat later
     /// (`network::commits`). The message is a heartbeat that the entry's leader could have sent.
     /// openraft commits only as far as the log is known to match that leader's.
     async fn learn_commit(&self, committed: LogPosition) -> Result<()> {

@@ -135,6 +135,13 @@ impl Heartbeats {
 }
 
 impl RaftGroup {
+    /// Tells the followers the commit index now, instead of with the next periodic heartbeat.
+    pub async fn announce_commit(&self) {
+        self.network.thrifty.end_pauses();
+        // An error means that the replica has stopped.
+        let _ = self.raft.trigger().heartbeat().await;
+    }
+
     /// Returns the interval at which a follower can expect heartbeats. Its leader also counts reads
     /// as activity, and so may send them more often.
     pub(super) fn heartbeat_interval(&self) -> Duration {

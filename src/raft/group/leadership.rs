@@ -197,6 +197,7 @@ impl RaftGroup {
             )));
         }
         self.record_activity();
+        self.network.thrifty.end_pauses();
         let triggered = self.raft.trigger().transfer_leader(to.0).await;
         triggered.map_err(|e| error::fatal(&e))
     }

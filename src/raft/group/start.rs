@@ -53,7 +53,7 @@ impl RaftGroup {
             log::align_with_state(&*log, group, state.applied().position).await?;
             let installing = Installing::default();
             let group_log = GroupLog::new(log.clone(), group, installing.clone());
-            let thrifty = Arc::new(Thrifty::new(group_log.committed.clone()));
+            let thrifty = Arc::new(Thrifty::new(group_log.indexes.clone()));
             let network = NetworkFactory::new(group, replica, transport, state.clone(), thrifty);
             let started = Raft::new(
                 replica.0,

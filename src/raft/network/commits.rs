@@ -19,11 +19,10 @@ use tokio::time::{Instant, timeout_at};
 
 type Append = AppendEntriesRequest<Types>;
 
-/// Entries count as flowing if appends are at most this far apart.
-const BUSY_GAP_MAX: Duration = Duration::from_millis(25);
-/// How often the commit index is advanced while entries are flowing. A notification may also wait
-/// this long for the next entries, so a follower learns of a commit within twice this time.
-const COMMIT_REPORT_INTERVAL: Duration = Duration::from_millis(50);
+/// Entries count as flowing if appends are at most this far apart. They then advance the commit index
+/// only this often, and a notification waits this long for them. It exceeds the interval of heartbeats,
+/// which carry the index too, and reach all groups of a node in one message.
+const COMMIT_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the appends to send, with commit notifications coalesced.
 pub(crate) fn coalesce<S>(appends: S) -> BoxStream<'static, Append>
@@ -52,7 +51,7 @@ impl<S: Stream<Item = Append> + Unpin> Coalescer<S> {
     async fn next(mut self) -> Option<(Append, Self)> {
         let mut append = self.input.next().await?;
         let now = Instant::now();
-        while append.entries.is_empty() && self.gap <= BUSY_GAP_MAX {
+        while append.entries.is_empty() && self.gap <= COMMIT_REPORT_INTERVAL {
             // Skip this notification. The response to the next append supersedes its response.
             match timeout_at(now + COMMIT_REPORT_INTERVAL, self.input.next()).await {
                 Ok(Some(newer)) => append = newer,
@@ -63,7 +62,7 @@ impl<S: Stream<Item = Append> + Unpin> Coalescer<S> {
             let now = Instant::now();
             let gap = self.last.replace(now).map(|last| now - last);
             self.gap = gap.unwrap_or(Duration::MAX);
-            if self.gap <= BUSY_GAP_MAX
+            if self.gap <= COMMIT_REPORT_INTERVAL
                 && let Some((at, reported)) = self.reported
                 && now - at < COMMIT_REPORT_INTERVAL
                 && reported <= append.leader_commit
@@ -149,7 +148,7 @@ mod tests {
     async fn busy_group_advances_the_commit_index_periodically() {
         let (send, mut appends) = start();
         let mut reported = Vec::new();
-        for upto in 1..=70 {
+        for upto in 1..=140 {
             send.send(append(upto, 1)).await.unwrap();
             let append = appends.next().await.expect("the stream has another append");
             assert_eq!(append.entries.len(), 1);
@@ -158,18 +157,18 @@ mod tests {
         }
         // The group counts as busy only from the second append on.
         reported.dedup();
-        assert_eq!(reported, [0, 25, 50]);
+        assert_eq!(reported, [0, 50, 100]);
         // A lagging follower: the other replicas have already committed this entry.
-        let mut late = append(71, 1);
+        let mut late = append(141, 1);
         late.leader_commit = late.entries.last().map(|last| last.log_id);
         send.send(late).await.unwrap();
         let late = appends.next().await.expect("the stream has another append");
-        assert_eq!(late.leader_commit.map(|id| id.index), Some(71));
-        send.send(append(72, 1)).await.unwrap();
-        send.send(append(72, 0)).await.unwrap();
+        assert_eq!(late.leader_commit.map(|id| id.index), Some(141));
+        send.send(append(142, 1)).await.unwrap();
+        send.send(append(142, 0)).await.unwrap();
         appends.next().await.expect("the stream has another append");
         let last = appends.next().await.expect("the stream has another append");
-        assert_eq!(last.leader_commit.map(|id| id.index), Some(72));
+        assert_eq!(last.leader_commit.map(|id| id.index), Some(142));
     }
 
     #[tokio::test(start_paused = true)]

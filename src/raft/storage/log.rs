@@ -151,14 +151,30 @@ impl Drop for InstallingGuard {
     }
 }
 
+/// The latest indexes that openraft has passed to the log. Its metrics show them only later.
+#[derive(Default)]
+pub(crate) struct LogIndexes {
+    appended: AtomicU64,
+    committed: AtomicU64,
+}
+
+impl LogIndexes {
+    pub(crate) fn appended(&self) -> u64 {
+        self.appended.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn committed(&self) -> u64 {
+        self.committed.load(Ordering::Relaxed)
+    }
+}
+
 /// One group's part of a node's log. Clones only read.
 #[derive(Clone)]
 pub(crate) struct GroupLog {
     store: Arc<dyn LogStore>,
     group: GroupId,
     installing: Installing,
-    /// The latest commit index that openraft has saved. Its metrics show that only later.
-    pub(crate) committed: Arc<AtomicU64>,
+    pub(crate) indexes: Arc<LogIndexes>,
     /// The argument of a truncation that is deferred until a snapshot is installed.
     deferred_truncation: Option<Option<LogPosition>>,
 }
@@ -169,7 +185,7 @@ impl GroupLog {
             store,
             group,
             installing,
-            committed: Arc::default(),
+            indexes: Arc::default(),
             deferred_truncation: None,
         }
     }
@@ -298,7 +314,9 @@ impl RaftLogStorage<Types> for GroupLog {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(committed) = committed {
-            self.committed.store(committed.index, Ordering::Relaxed);
+            self.indexes
+                .committed
+                .store(committed.index, Ordering::Relaxed);
             let bytes = codec::encode(&position(&committed)).into();
             self.store.save_committed(self.group, bytes);
         }
@@ -327,7 +345,10 @@ impl RaftLogStorage<Types> for GroupLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(stored::entry_to_log).collect();
+        let entries = Vec::from_iter(entries.into_iter().map(stored::entry_to_log));
+        if let Some(last) = entries.last() {
+            (self.indexes.appended).store(last.position.index.0, Ordering::Relaxed);
+        }
         self.apply_deferred_truncation().await?;
         // Wait for queue space: an error here would stop the group, whereas a slow disk should only
         // delay it.

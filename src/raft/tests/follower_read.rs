@@ -27,7 +27,7 @@ fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// A busy leader reports its commit index only every 50 ms, and the reads must not wait for that.
+/// A busy leader reports its commit index only every 75 ms, and the reads must not wait for that.
 #[tokio::test(start_paused = true)]
 async fn every_replica_sees_each_acknowledged_write_without_delay() {
     let (cluster, leader, follower) = group(1).await;

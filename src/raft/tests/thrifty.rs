@@ -58,20 +58,31 @@ async fn follower_outside_the_quorum_gets_batches_and_lags_little() {
     let before = group.cluster.network.calls.load(Relaxed);
     for _ in 0..300 {
         assert_eq!(group.write(1).await, ms(2));
-        assert!(group.lag() <= 11, "{} entries", group.lag());
+        assert!(group.lag() <= 21, "{} entries", group.lag());
     }
     let calls = group.cluster.network.calls.load(Relaxed) - before;
-    assert!(calls < 360, "{calls} messages");
+    assert!(calls < 345, "{calls} messages");
 }
 
 #[tokio::test(start_paused = true)]
-async fn pause_ends_soon_after_the_last_write() {
+async fn pause_ends_in_an_idle_group() {
     for writes in 1..=10 {
         let group = Group::start(2).await;
         group.write(writes).await;
-        sleep(ms(8)).await;
+        sleep(ms(43)).await;
         assert_eq!(group.lag(), 0, "after {writes} writes");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn announced_commit_is_applied_by_a_quorum_at_once() {
+    let group = Group::start(6).await;
+    group.write(3).await;
+    let committed = group.cluster.commands(group.leader).len();
+    group.cluster.group(group.leader).announce_commit().await;
+    sleep(ms(5)).await;
+    assert_eq!(group.cluster.commands(group.faster).len(), committed);
+    assert_eq!(group.lag(), 0);
 }
 
 #[tokio::test(start_paused = true)]
