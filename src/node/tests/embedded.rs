@@ -1,7 +1,7 @@
 //! Embedded content: sent inside its request, and stored inline or as chunks.
 
 use crate::chunk::write::ReplicateOptions;
-use crate::tests::support::ops::{embedded, reserve, write};
+use crate::tests::support::ops::{embedded, rename, reserve, write};
 use crate::tests::support::peers::{FastPeer, add_peers};
 use crate::tests::support::user::User;
 use crate::tests::{CHUNK_BYTES, INLINE_BYTES, TestProcess, run, sample};
@@ -72,6 +72,30 @@ fn an_append_becomes_a_chunk_once_the_file_outgrows_the_inline_limit() {
         let opened = ann.open("/f").await;
         assert_eq!(opened.file.chunks(), 1);
         assert_eq!(ann.bytes_of(&opened.first).await.unwrap(), data);
+        ann.stop();
+    });
+}
+
+#[test]
+fn the_inline_limit_of_a_path_changes_at_once_with_a_policy_or_a_rename() {
+    run(async {
+        let mut ann = User::start(1).await;
+        let changes = [
+            (vec![mkdir("/a"), mkdir("/a/d")], 0),
+            (vec![set_sizes("/a", 0, 8_192)], 1),
+            (vec![rename("/a", "/b"), mkdir("/a"), mkdir("/a/d")], 0),
+            (vec![rename("/a", "/c"), rename("/b", "/a")], 1),
+        ];
+        for (step, (ops, chunks)) in changes.into_iter().enumerate() {
+            for op in ops {
+                ann.change(op).await;
+            }
+            for name in ["first", "second"] {
+                let at = format!("/a/d/{step}-{name}");
+                ann.change(embedded(&at, &sample(1, 1_000))).await;
+                assert_eq!(ann.open(&at).await.file.chunks(), chunks, "{at}");
+            }
+        }
         ann.stop();
     });
 }

@@ -8,6 +8,7 @@
 use crate::chunk::write::ReplicateOptions;
 use crate::meta::component::Meta;
 use crate::replica::group::Group;
+use crate::replica::state_machine::inline_limits::InlineLimits;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{ATOMIC_BATCH_SHARDS_MAX, EMBEDDED_BYTES_MAX};
@@ -130,19 +131,23 @@ pub(crate) fn cut_embedded(
     ops: &mut [Op],
     foreign: Option<&ForeignSettings>,
 ) -> Result<EmbeddedChunks> {
-    let mut ops = ops.iter_mut().filter(|op| has_embedded(op)).peekable();
-    if ops.peek().is_none() {
+    let mut ops = Vec::from_iter(ops.iter_mut().filter(|op| has_embedded(op)));
+    let limits = shard.machine.inline_limits.current();
+    let is_local = foreign.is_none_or(ForeignSettings::is_empty);
+    if ops.iter().all(|op| is_local && stays_inline(op, &limits)) {
         return Ok(EmbeddedChunks::new());
     }
     let view = shard.machine.view()?;
     let mut cutter = Cutter {
         view: Metered::new(&view),
         foreign,
+        limits: &limits,
         last_dir: None,
         settings: Policy::default().settings(),
         chunks: EmbeddedChunks::new(),
     };
-    ops.try_for_each(|op| cutter.cut_op(op)).map_err(|error| {
+    let cut = ops.iter_mut().try_for_each(|op| cutter.cut_op(op));
+    cut.map_err(|error| {
         if error.is(Reason::HashMismatch) {
             error
         } else {
@@ -152,11 +157,23 @@ pub(crate) fn cut_embedded(
     Ok(cutter.chunks)
 }
 
+/// Returns true if the operation writes an entire file that is within the cached limit of its directory.
+fn stays_inline(op: &Op, limits: &InlineLimits) -> bool {
+    let data = match op {
+        Op::Write(write) if let Body::Replace { data, .. } = &write.body => data,
+        Op::Object(op) if let ObjectStep::Put(put) = &op.step => &put.data,
+        _ => return false,
+    };
+    let limit = (op.path().and_then(DfsPath::parent)).and_then(|dir| limits.get(&dir));
+    limit.is_some_and(|limit| size_of_data(data) <= limit)
+}
+
 /// Cuts the embedded content of one request.
 struct Cutter<'v> {
     view: Metered<'v>,
     /// See [`Meta::foreign_settings`].
     foreign: Option<&'v ForeignSettings>,
+    limits: &'v InlineLimits,
     /// The directory of the previous write, if it named a path. Most requests have only one.
     last_dir: Option<DfsPath>,
     /// The settings of the previous write.
@@ -329,6 +346,7 @@ impl Cutter<'_> {
                 }
                 if self.last_dir.as_ref() != Some(&dir) {
                     self.settings = read::settings_at(&self.view, &dir)?;
+                    self.limits.insert(dir.clone(), self.settings.inline_bytes);
                     self.last_dir = Some(dir);
                 }
             }

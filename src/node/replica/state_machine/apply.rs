@@ -34,6 +34,8 @@ pub(crate) struct AppliedEntries {
     pub has_split: bool,
     /// The shard was reattached at another path.
     pub reattached: bool,
+    /// A directory was created, removed or renamed, or has other settings.
+    pub has_changed_dirs: bool,
     /// The new rows of the changelog.
     pub rows: Vec<(Revision, Bytes)>,
     /// What has happened to delegations, with their fences.
@@ -78,6 +80,7 @@ pub(super) fn stage_entries(
         }
         done.has_split = !splits.is_empty();
         done.reattached = batch.is_reattached();
+        done.has_changed_dirs = batch.has_changed_dirs();
         done.delegations = std::mem::take(&mut batch.delegation_log.events);
         changes = view.to_stored(batch.finish()?)?;
         done.rows = changes.iter().filter_map(changelog_row).collect();

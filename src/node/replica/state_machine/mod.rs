@@ -5,6 +5,7 @@
 //! - `context`: what the state machines of a node share.
 //! - `apply`: applies one batch of entries; `watchers`: wakes the watches that it concerns.
 //! - `speculation`: lets a leader begin that before the commit.
+//! - `inline_limits`: a leader's cache of the directories' inline limits.
 //! - `marked`: keeps the state at a hash marker, for the consistency check.
 //! - `snapshot`, `spool`: Raft snapshots and their files.
 //! - `stuck`: waits for repair when an entry needs a corrupt record.
@@ -13,6 +14,7 @@
 pub(crate) mod apply;
 mod context;
 mod convert;
+pub(crate) mod inline_limits;
 mod marked;
 pub(crate) mod snapshot;
 mod speculation;
@@ -26,6 +28,7 @@ pub use context::MachineContext;
 use crate::replica::metrics::ReplicaMetrics;
 use crate::replica::state_machine::apply::{StagedEntries, stage_entries};
 use crate::replica::state_machine::convert::{applied_mark, staged_keyspace};
+use crate::replica::state_machine::inline_limits::InlineLimitCache;
 use crate::replica::state_machine::marked::MARKED_VIEW_LIFE;
 use crate::replica::state_machine::speculation::Speculation;
 use crate::storage::GroupView;
@@ -101,6 +104,7 @@ pub struct GroupStateMachine {
     /// The shard's prefix in the routes.
     route_prefix: RwLock<Option<Arc<str>>>,
     speculation: Speculation,
+    pub(crate) inline_limits: Arc<InlineLimitCache>,
     /// The polls that wait for the shard's changes.
     pub watchers: watchers::Watchers,
 }
@@ -125,6 +129,7 @@ impl GroupStateMachine {
             prefix: RwLock::default(),
             route_prefix: RwLock::default(),
             speculation: Speculation::default(),
+            inline_limits: Arc::default(),
             watchers: watchers::Watchers::default(),
         });
         machine.refresh_prefix();
@@ -153,6 +158,7 @@ impl GroupStateMachine {
     }
 
     fn refresh_prefix(&self) {
+        self.inline_limits.invalidate();
         if self.group != GroupId::ROOT && self.has_state() {
             let read = self.view().and_then(|view| {
                 let link = dfs_shard::read::parent_link(&view)?;
@@ -354,6 +360,7 @@ impl GroupStateMachine {
         let end = from + 1 + later.take_while(|it| !is_marker(it)).count();
         let staged = self.speculation.take(&before, &entries[from].payload).await;
         let is_small = staged.as_ref().is_some_and(StagedEntries::is_small);
+        let inline_limits = self.inline_limits.clone();
         let work = move || {
             let entries = &entries[from..end];
             let payloads = || Vec::from_iter(entries.iter().map(|entry| &entry.payload));
@@ -361,6 +368,9 @@ impl GroupStateMachine {
             let applied = staged?.publish(&context.store, before, entries);
             applied.map(|mut applied| {
                 let count = applied.replies.len();
+                if applied.has_changed_dirs {
+                    inline_limits.invalidate();
+                }
                 // The changes are published. Unless a proposer may rely on the steps below, it
                 // need not wait for the Raft thread.
                 if is_routine && !applied.has_split && !applied.reattached {

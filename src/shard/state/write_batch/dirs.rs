@@ -72,6 +72,7 @@ impl WriteBatch<'_> {
     /// Replaces a directory's record; `None` removes it. Returns the change of its attribute hash,
     /// which the caller must add to the checksums from this directory upward.
     pub(crate) fn set_dir(&mut self, inode: Inode, record: Option<DirRecord>) -> Result<u64> {
+        self.changed_dirs = true;
         let is_dropped = record.is_none();
         let is_indexed = record.as_ref().is_some_and(|dir| dir.is_indexed(inode));
         let is_monitored = record.as_ref().is_some_and(|dir| dir.is_monitored(inode));
@@ -92,6 +93,11 @@ impl WriteBatch<'_> {
             self.retain_dir(inode)?;
         }
         Ok(delta)
+    }
+
+    /// Returns false only if no directory was created, removed or renamed, or got other settings.
+    pub fn has_changed_dirs(&self) -> bool {
+        self.changed_dirs
     }
 
     /// Returns up to `limit` directories of the index of monitored ones. They may be in the trash.

@@ -90,6 +90,8 @@ pub struct WriteBatch<'v> {
     names_measured: usize,
     /// The shard's path has changed.
     reattached: bool,
+    /// See [`Self::has_changed_dirs`].
+    changed_dirs: bool,
     /// The child shards that the current request has affected.
     pub(crate) reattachment_log: ReattachmentLog,
     /// How the current operation has changed the usage of quotas.
@@ -143,6 +145,7 @@ impl<'v> WriteBatch<'v> {
             undo: Vec::new(),
             attempts: 0,
             reattached: false,
+            changed_dirs: false,
             reattachment_log: ReattachmentLog::default(),
             usage_log: Default::default(),
             delegation_log: Default::default(),

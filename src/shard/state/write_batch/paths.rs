@@ -74,6 +74,7 @@ impl WriteBatch<'_> {
     /// Clears the path cache. Must be called when a directory is removed or moved, or its owner, mode
     /// or policy changes.
     pub(crate) fn clear_path_cache(&mut self) {
+        self.changed_dirs = true;
         self.paths.clear();
     }
 }
