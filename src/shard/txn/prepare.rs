@@ -61,6 +61,7 @@ pub(super) fn prepare(
         return reject(Reason::Invalid(Invalid::ObjectInBatch));
     }
     ensure_attached(batch)?;
+    batch.cache_lookups();
     let Some(piece) = &request.piece else {
         return prepare_ops(batch, request, &request.ops, wall);
     };
