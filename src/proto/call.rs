@@ -225,6 +225,9 @@ calls! {
     /// Stops a replica that differs from a majority.
     StopDiverged { group: GroupId, replica: ReplicaId, index: LogIndex } -> () { Done => () }
 
+    /// Flushes the receiver's metadata before a split, unless there is little.
+    Flush -> () { Done => () }
+
     /// Returns one record of the receiver's replica, if it exists.
     Record { group: GroupId, key: Bytes } -> Option<Bytes> { Record(value) => value }
 

@@ -354,6 +354,8 @@ pub enum PeerRequest {
         replica: ReplicaId,
         index: LogIndex,
     },
+    /// Flushes the receiver's metadata before a split, unless there is little.
+    Flush,
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.

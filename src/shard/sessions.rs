@@ -31,6 +31,7 @@ use crate::state::intents::{AttachState, attach_state};
 use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
+use dfs_core::codec;
 use dfs_core::error::{Code, Invalid, Reason, Result};
 use dfs_core::limits::{SESSION_HORIZON_MS, SESSION_ROWS_MAX, SESSION_SLOTS_MAX};
 use dfs_core::types::{OpSeq, SessionId, SessionSlot, ShardTime, Timestamp};
@@ -436,7 +437,8 @@ pub(crate) fn trim_for_split(batch: &mut WriteBatch<'_>) -> Result<()> {
     let mut large = Vec::new();
     batch.scan(&table, keys::after(&table).as_deref(), &mut |key, row| {
         if row.len() > SMALL_ROW_BYTES_MAX {
-            let last_used = decode::<SessionSlotRow>(row)?.last_used;
+            // The results that follow take long to decode.
+            let ((_, _, last_used), _) = codec::decode_start::<(OpSeq, u64, ShardTime)>(row)?;
             large.push((last_used, Bytes::copy_from_slice(key), row.len()));
         }
         Ok(true)

@@ -295,6 +295,10 @@ impl Node {
                 let response = Box::pin(self.handle_disk_request(request)).await?;
                 Ok(PeerResponse::Disk(Box::new(response)))
             }
+            PeerRequest::Flush => {
+                self.replicas.flush_early().await?;
+                Ok(PeerResponse::Done)
+            }
             PeerRequest::DiskLost => {
                 self.repair.on_remote_disk_loss();
                 Ok(PeerResponse::Done)

@@ -4,7 +4,7 @@ use crate::replica::manager::{Replicas, RunningReplica};
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::GIB;
 use dfs_core::types::{GroupId, LogIndex};
-use dfs_env::worker::{Errors, Worker};
+use dfs_env::worker::{Errors, Worker, detach};
 use dfs_store::meta::MergeBacklog;
 use futures::future::join_all;
 use std::sync::Arc;
@@ -17,6 +17,9 @@ const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A node is busy if its memtable grows by this much within `flush_after`.
 const BUSY_GROWTH_BYTES: usize = 32 << 10;
+
+/// A memtable of this size takes some milliseconds to flush.
+const EARLY_FLUSH_BYTES_MIN: usize = 1 << 20;
 
 /// A busy node postpones a flush until at most this multiple of `flush_after` has passed.
 const POSTPONED_FACTOR_MAX: u32 = 15;
@@ -176,6 +179,24 @@ impl Replicas {
         self.flush_metadata().await?;
         self.compact_logs().await;
         Ok(())
+    }
+
+    /// Returns true if a flush now would shorten the next one noticeably, and cannot fill the disk.
+    pub(crate) fn is_worth_flushing(&self) -> bool {
+        self.store().active_bytes() >= EARLY_FLUSH_BYTES_MIN && !self.storage.is_low_on_space()
+    }
+
+    /// Flushes the metadata if that is worth it, and goes on even if the caller stops waiting.
+    pub(crate) async fn flush_early(self: &Arc<Self>) -> Result<()> {
+        let this = self.clone();
+        let flush = async move {
+            if this.is_worth_flushing() {
+                this.flush_metadata().await?;
+                this.flushed.notify_one();
+            }
+            Ok(())
+        };
+        detach(&self.env, "flush", Box::pin(flush)).await
     }
 
     pub(crate) async fn flush_metadata(&self) -> Result<()> {

@@ -30,6 +30,7 @@ use dfs_shard::schema::ranges::CountedRange;
 use dfs_shard::schema::records::IdRange;
 use dfs_shard::schema::steps::{Access, AccessKind, NewShard, Split};
 use dfs_shard::txn::{split, split_range};
+use futures::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,8 @@ const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to retry while the directory has a change in flight, or a new shard is still being
 /// counted.
 const BUSY_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a split waits for the flushes that precede it.
+const EARLY_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Average replicas per node at which automatic splits and those for snapshots stop. Each replica
 /// costs memory and heartbeats.
 pub(crate) const REPLICAS_PER_NODE_MAX: usize = 1_000;
@@ -184,7 +187,27 @@ impl Coordinator {
         let query = move |view: &GroupView| split::ensure_splittable(view, &target);
         shard.read(ReadLevel::Linearizable, query).await?;
         let new = self.allocate_shard_ids(&shard.raft, user, purpose).await?;
+        // The split for a snapshot keeps transactions out of the shard meanwhile.
+        if matches!(purpose, SplitPurpose::General) {
+            self.flush_early(&shard.raft).await;
+        }
         self.split_off(&shard, path, None, new, user).await
+    }
+
+    /// Has the voters flush before a split. The new shard's writers wait for the flush that follows it,
+    /// which then has little left to do. So a failure only costs time.
+    async fn flush_early(&self, raft: &RaftGroup) {
+        if !self.replicas.is_worth_flushing() {
+            return;
+        }
+        let peers = self.cluster.peers();
+        let view = self.cluster.view();
+        let own = raft.status().replica;
+        let voters = raft.members().voters;
+        let others = (voters.iter()).filter(|(id, node)| *id != own && !view.is_down(*node));
+        let calls = others.map(|(_, node)| peers.call(*node, call::Flush, EARLY_FLUSH_TIMEOUT));
+        let flushes = join(self.replicas.flush_early(), join_all(Vec::from_iter(calls)));
+        let _ = tokio::time::timeout(EARLY_FLUSH_TIMEOUT, flushes).await;
     }
 
     /// Makes a directory, or with `counted` a range of the shard's root, the shard `new`.
@@ -258,6 +281,8 @@ impl Coordinator {
     ) -> Result<OpResult> {
         let command = dfs_raft::Command::encode(command);
         let reply = shard.raft.propose_in_term(leadership.term, command).await?;
+        // Writers wait until a quorum has applied it.
+        shard.raft.announce_commit().await;
         let applied = reply
             .downcast::<ApplyOutput>()
             .expect("a shard's state machine returns an ApplyOutput");

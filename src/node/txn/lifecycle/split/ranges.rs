@@ -175,6 +175,7 @@ impl Coordinator {
         user: Uid,
     ) -> Result<GroupId> {
         let counted = Self::count_range(shard, dir.clone(), names.clone()).await?;
+        self.flush_early(&shard.raft).await;
         self.recall(shard.id, Access::tree(dir.clone(), AccessKind::Change))
             .await?;
         let _drained = self.drain(shard, None).await?;
