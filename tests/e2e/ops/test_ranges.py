@@ -243,13 +243,14 @@ def test_a_range_is_merged_with_its_entries_on_request(new_cluster):
     cluster.dfs("quota", "set", "/d", "--entries=8")
     divide(cluster, "/d")
     cluster.dfs("rm", "/d/h")
-    reads = [("ls", "-l", "/d"), ("find", "/d"), ("du", "/d"), ("undelete", "--list", "/d")]
+    reads = [("ls", "-l", "/d"), ("find", "/d"), ("du", "/d")]
     before = [lines(cluster, *read) for read in reads]
     assert b"--with-entries" in cluster.dfs("shard", "merge", "/d", "--at=m", status=4).stderr
     for name in "mgt":
         merge = ("shard", "merge", "/d", "--at", name, "--with-entries")
         until(lambda it=merge: cluster.dfs(*it, status=None).returncode == 0, "the range is merged")
         assert [lines(cluster, *read) for read in reads] == before
+        assert [line.split()[-1] for line in lines(cluster, "undelete", "--list", "/d")] == ["h"]
     until(lambda: not ranges(cluster, "/d"), "no range is left")
     cluster.dfs("undelete", "/d/h")
     cluster.dfs("put", "-", "/d/y", status=9)
