@@ -28,7 +28,7 @@ const COMMIT_CHECK_INTERVAL: Duration = Duration::from_millis(3);
 #[derive(Default)]
 pub(crate) struct Thrifty {
     log: Arc<LogIndexes>,
-    /// The highest read index that a follower has been given.
+    /// A follower that lacks this entry does not pause: a read index, or that of `end_pauses`.
     read_index: watch::Sender<u64>,
 }
 

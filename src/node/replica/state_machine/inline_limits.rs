@@ -1,5 +1,5 @@
 //! Caches the inline limits of the directories that a leader has written to lately. Looking one up
-//! for each small file took a tenth of the time of its creation.
+//! for each small file would open a read view and resolve its path once more.
 
 use dfs_core::types::DfsPath;
 use parking_lot::Mutex;
