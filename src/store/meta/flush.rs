@@ -14,10 +14,6 @@ use dfs_env::{Env, KvOp, KvRead};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A step of a merge ends once it has read and written this much. The database needs about twice that
-/// in free pages, and a flush waits for at most one step.
-const MERGE_STEP_BYTES: usize = 4 << 20;
-
 /// The size of one flush.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FlushStats {
@@ -85,15 +81,22 @@ impl MetaStore {
     /// # Errors
     /// As [`MetaStore::flush`]. The merge then waits for the next flush.
     pub async fn merge_runs(&self, env: &Env, least: MergeBacklog) -> Result<MergeBacklog> {
-        if !self.may_merge.swap(false, Ordering::Relaxed)
-            || Manifest::load(&*self.engine.begin_read()?)?.backlog() < least
-        {
+        if !self.may_merge.swap(false, Ordering::Relaxed) || self.merge_backlog()? < least {
             return Ok(MergeBacklog::Empty);
         }
         let step = |engine: &dyn KvRead, emit: &mut Emit<'_>| {
-            RunWriter::new(engine, emit)?.merge_step(MERGE_STEP_BYTES)
+            let step_bytes = Manifest::load(engine)?.merge_step_bytes();
+            RunWriter::new(engine, emit)?.merge_step(step_bytes)
         };
         self.change_runs(env, step).await
+    }
+
+    /// Returns how far the merges are behind the flushes.
+    ///
+    /// # Errors
+    /// `corrupt` if the list of runs is; `busy` if the engine has too many readers.
+    pub fn merge_backlog(&self) -> Result<MergeBacklog> {
+        Ok(Manifest::load(&*self.engine.begin_read()?)?.backlog())
     }
 
     /// Commits the operations that `change` derives from the newest state of the engine.

@@ -16,6 +16,11 @@ const SMALL_RUN_BYTES: u64 = 64 << 10;
 const SIZE_RATIO: u64 = 8;
 /// From this many runs on, merges come before flushes, because a read looks into each run.
 const RUNS_MAX: usize = 12;
+/// A step of a merge reads and writes one in this many bytes of all runs, within the bounds below. The
+/// database needs about twice a step in free pages, and a flush waits for at most one step.
+const MERGE_STEP_SHARE: u64 = 32;
+const MERGE_STEP_BYTES_MIN: u64 = 128 << 10;
+const MERGE_STEP_BYTES_MAX: u64 = 4 << 20;
 
 /// The runs, the newest first. An empty one is dropped by the next change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +104,12 @@ impl Manifest {
             newer.merging_from.is_some()
                 || (has_grown && newer.bytes.saturating_mul(SIZE_RATIO) >= pair[1].bytes)
         })
+    }
+
+    /// Returns how many bytes a step of a merge should read and write.
+    pub fn merge_step_bytes(&self) -> usize {
+        let share = self.runs.iter().map(|run| run.bytes / MERGE_STEP_SHARE);
+        (share.sum::<u64>()).clamp(MERGE_STEP_BYTES_MIN, MERGE_STEP_BYTES_MAX) as usize
     }
 
     pub fn backlog(&self) -> MergeBacklog {

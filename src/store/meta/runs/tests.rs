@@ -266,3 +266,18 @@ fn random_keys_of_any_size_fill_their_pages_and_make_few_runs() {
         );
     }
 }
+
+#[test]
+fn the_merges_of_a_small_database_leave_few_free_pages() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = LmdbEngine::open(dir.path(), 1 << 30).unwrap();
+    let manifest = || Manifest::load(&*engine.begin_read().unwrap()).unwrap();
+    for flush in 0..4 {
+        let random = (0..500).map(|n: u32| key(1, 2, (4 * n + flush).wrapping_mul(0x9e37_79b9)));
+        let records = random.map(|key| (key, Some(vec![7; 4_104])));
+        write(&engine, &records.collect());
+        merge_all(&engine, manifest().merge_step_bytes());
+    }
+    let free = engine.free_bytes().unwrap();
+    assert!(free < engine.used_bytes().unwrap() / 10, "{free} bytes");
+}
