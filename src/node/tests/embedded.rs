@@ -1,7 +1,7 @@
 //! Embedded content: sent inside its request, and stored inline or as chunks.
 
 use crate::chunk::write::ReplicateOptions;
-use crate::tests::support::ops::{embedded, rename, reserve, write};
+use crate::tests::support::ops::{embedded, purge, rename, reserve, write};
 use crate::tests::support::peers::{FastPeer, add_peers};
 use crate::tests::support::user::User;
 use crate::tests::{CHUNK_BYTES, INLINE_BYTES, TestProcess, run, sample};
@@ -77,7 +77,7 @@ fn an_append_becomes_a_chunk_once_the_file_outgrows_the_inline_limit() {
 }
 
 #[test]
-fn the_inline_limit_of_a_path_changes_at_once_with_a_policy_or_a_rename() {
+fn the_inline_limit_of_a_path_changes_at_once_with_a_policy_a_rename_or_a_removal() {
     run(async {
         let mut ann = User::start(1).await;
         let changes = [
@@ -85,6 +85,8 @@ fn the_inline_limit_of_a_path_changes_at_once_with_a_policy_or_a_rename() {
             (vec![set_sizes("/a", 0, 8_192)], 1),
             (vec![rename("/a", "/b"), mkdir("/a"), mkdir("/a/d")], 0),
             (vec![rename("/a", "/c"), rename("/b", "/a")], 1),
+            (vec![set_sizes("/a/d", 4_096, 8_192)], 0),
+            (vec![purge("/a/d"), mkdir("/a/d")], 1),
         ];
         for (step, (ops, chunks)) in changes.into_iter().enumerate() {
             for op in ops {
@@ -92,6 +94,28 @@ fn the_inline_limit_of_a_path_changes_at_once_with_a_policy_or_a_rename() {
             }
             for name in ["first", "second"] {
                 let at = format!("/a/d/{step}-{name}");
+                ann.change(embedded(&at, &sample(1, 1_000))).await;
+                assert_eq!(ann.open(&at).await.file.chunks(), chunks, "{at}");
+            }
+        }
+        ann.stop();
+    });
+}
+
+#[test]
+fn the_inline_limit_changes_at_once_in_child_shards_and_name_ranges() {
+    run(async {
+        let mut ann = User::start(1).await;
+        for dir in ["/a", "/a/child", "/a/divided"] {
+            ann.change(mkdir(dir)).await;
+        }
+        ann.split("/a/child").await;
+        ann.split("/a/divided").await;
+        ann.split_range("/a/divided/m").await;
+        for (inline_bytes, chunks) in [(4_096, 0), (0, 1), (2_048, 0), (500, 1)] {
+            ann.change(set_sizes("/a", inline_bytes, 8_192)).await;
+            for name in ["child/a", "child/b", "divided/a", "divided/x", "divided/y"] {
+                let at = format!("/a/{name}{inline_bytes}");
                 ann.change(embedded(&at, &sample(1, 1_000))).await;
                 assert_eq!(ann.open(&at).await.file.chunks(), chunks, "{at}");
             }
