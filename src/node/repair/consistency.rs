@@ -356,6 +356,10 @@ impl Repair {
         replica: ReplicaId,
         index: LogIndex,
     ) -> Result<()> {
+        // The verdict may arrive after the replica was replaced.
+        if self.replicas.local_replica_id(group) != Some(replica) {
+            return Ok(());
+        }
         tracing::error!(%group, %replica, %index, "a replica differs from a majority");
         *self.consistency.last_diverged.lock() = Some((group, self.env.clock.now()));
         let stopped = self.replicas.stop_diverged(group, replica).await;

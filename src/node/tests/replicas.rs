@@ -103,6 +103,50 @@ fn the_state_at_a_marker_is_hashed_after_later_entries_but_not_for_ever() {
     });
 }
 
+/// The message of a leader may arrive after the replica was rebuilt.
+#[test]
+fn a_verdict_on_an_earlier_replica_does_not_stop_its_successor() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(50)).await.unwrap();
+        let replica = process.shard().raft.status().replica;
+        let node = &process.node;
+        for (named, runs_on) in [(NEW, true), (replica, false)] {
+            let verdict = PeerRequest::StopDiverged {
+                group: GROUP,
+                replica: named,
+                index: LogIndex(1),
+            };
+            node.handle_peer_request(PEER, verdict).await.unwrap();
+            assert_eq!(node.replicas.running(GROUP).is_some(), runs_on);
+            assert_eq!(node.repair.recently_diverged().is_none(), runs_on);
+        }
+        process.stop();
+    });
+}
+
+#[test]
+fn a_node_flushes_before_a_split_unless_it_has_little_to_flush_or_little_space() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(51)).await.unwrap();
+        let node = &process.node;
+        let store = node.storage.meta_store();
+        let flushes_with = async |bytes, is_low_on_space| {
+            let (record, _) = store.replica(GROUP).unwrap();
+            let key = keys::rows_of(keys::PINS, Inode(999));
+            let rows = vec![(key, Some(vec![7; bytes].into()))];
+            (store.publish((GROUP, record.replica), record.applied, rows)).unwrap();
+            node.storage.set_low_on_space(is_low_on_space);
+            let flushed = node.handle_peer_request(PEER, PeerRequest::Flush).await;
+            flushed.unwrap();
+            !store.has_unflushed()
+        };
+        assert!(!flushes_with(1_000, false).await);
+        assert!(!flushes_with(2 << 20, true).await);
+        assert!(flushes_with(1_000, false).await);
+        process.stop();
+    });
+}
+
 /// The removal of a divided directory's shard leaves its layout in the parent's keyspace.
 #[test]
 fn a_row_that_nothing_leads_to_does_not_count_in_the_hash() {

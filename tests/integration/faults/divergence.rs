@@ -23,13 +23,17 @@ fn with_file() -> Cluster {
 
 /// Stops a node, and gives the file another last byte in its database.
 fn change_file(cluster: &mut Cluster, node: usize, last: u8) {
+    assert_eq!(change_records(cluster, node, CONTENT, last), 1);
+}
+
+/// Stops a node, and gives a text another last byte in its records. Returns how many had it.
+fn change_records(cluster: &mut Cluster, node: usize, text: &str, last: u8) -> usize {
     cluster.stop(node);
     let files = cluster.members[node].files("meta");
     let engine = LmdbEngine::open(files[0].parent().unwrap(), META_MAP_BYTES).unwrap();
-    let mut content = CONTENT.as_bytes().to_vec();
-    content[CONTENT.len() - 1] = last;
-    let changed = replace_in_records(&engine, CONTENT.as_bytes(), &content);
-    assert_eq!(changed.unwrap(), 1);
+    let mut changed = text.as_bytes().to_vec();
+    changed[text.len() - 1] = last;
+    replace_in_records(&engine, text.as_bytes(), &changed).unwrap()
 }
 
 fn has_check(cluster: &Cluster, code: &str) -> bool {
@@ -147,6 +151,43 @@ mod slow {
         until(WITHIN, "the move has replaced it", || {
             shards_on(drained).is_empty()
         });
+    }
+
+    #[test]
+    fn a_replica_of_the_root_group_that_differs_is_rebuilt_despite_a_kill() {
+        let mut cluster = with_file();
+        cluster.dfs(&["user", "add", "original-0"]).ok();
+        cluster.dfs(&["fsck"]).ok();
+        assert_ne!(change_records(&mut cluster, 1, "original-0", b'1'), 0);
+        cluster.run(1);
+        let is_saved = |cluster: &Cluster| {
+            let files = cluster.members[1].files("");
+            (files.iter()).any(|it| it.ends_with("set-aside/group-0-diverged"))
+        };
+        until(WITHIN, "the replica is saved", || {
+            cluster.dfs(&["fsck"]);
+            is_saved(&cluster)
+        });
+        cluster.kill(1);
+        cluster.run(1);
+        cluster.until_health("green", 2 * WITHIN);
+        cluster.dfs(&["fsck"]).ok();
+        assert!(is_saved(&cluster));
+        assert!(cluster.dfs(&["user", "ls"]).ok().contains("original-0"));
+    }
+
+    /// No `dfs fsck` runs, and the shard is quiesced by the time of its comparison.
+    #[test]
+    fn an_idle_shard_finds_its_diverged_follower_after_one_change() {
+        let mut cluster = with_file();
+        let node = (cluster.leader(1) + 1) % 3;
+        change_file(&mut cluster, node, b'1');
+        cluster.run(node);
+        cluster.dfs(&["mkdir", "/last"]).ok();
+        until(3 * WITHIN, "the replica is saved", || {
+            saved_replicas(&cluster, node) == 1
+        });
+        assert_rebuilt(&cluster, node);
     }
 
     /// No `dfs fsck` runs, and the shard is busy, so its replicas are compared at a hash marker.

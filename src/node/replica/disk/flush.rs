@@ -181,9 +181,13 @@ impl Replicas {
         Ok(())
     }
 
-    /// Returns true if a flush now would shorten the next one noticeably, and cannot fill the disk.
+    /// Returns true if a flush now would shorten the next one noticeably, and can neither fill the disk
+    /// nor add a run to too many.
     pub(crate) fn is_worth_flushing(&self) -> bool {
-        self.store().active_bytes() >= EARLY_FLUSH_BYTES_MIN && !self.storage.is_low_on_space()
+        let store = self.store();
+        store.active_bytes() >= EARLY_FLUSH_BYTES_MIN
+            && !self.storage.is_low_on_space()
+            && (store.merge_backlog()).is_ok_and(|it| it < MergeBacklog::Excessive)
     }
 
     /// Flushes the metadata if that is worth it, and goes on even if the caller stops waiting.
