@@ -61,7 +61,6 @@ pub(super) fn prepare(
         return reject(Reason::Invalid(Invalid::ObjectInBatch));
     }
     ensure_attached(batch)?;
-    batch.cache_lookups();
     let Some(piece) = &request.piece else {
         return prepare_ops(batch, request, &request.ops, wall);
     };

@@ -56,7 +56,7 @@ pub(super) struct Arena {
     open: Option<usize>,
     bytes: usize,
     /// The empty blocks that the node's earlier arenas have left. The allocator would return them to the
-    /// kernel, and faulting them in again took a tenth of a busy node's time.
+    /// kernel, and faulting them in again takes a twentieth of a busy node's time.
     free_list: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 

@@ -49,15 +49,10 @@ use dfs_core::types::{Inode, QuotaId, ShardTime};
 use dfs_proto::Rejection;
 use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use meter::Meter;
-use std::cell::{OnceCell, RefCell};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
-
-/// The most lookups that a write batch caches: the entries and intents of a full transaction.
-const LOOKUPS_MAX: usize = 2 * dfs_core::limits::ATOMIC_BATCH_OPS_MAX;
-/// A longer record is not cached. The entry of a directory is shorter.
-const LOOKUP_BYTES_MAX: usize = 64;
 
 /// Staged changes over a read view. Created for one batch of committed entries, then finished.
 pub struct WriteBatch<'v> {
@@ -67,8 +62,6 @@ pub struct WriteBatch<'v> {
     /// The layout of the read view. A command that changes it ends the batch.
     layout: Option<Layout>,
     staged: BTreeMap<Bytes, Option<Bytes>>,
-    /// What the view has for entries and intents; see [`Self::cache_lookups`].
-    lookups: Option<RefCell<HashMap<Bytes, Option<Bytes>>>>,
     dirs: DirCache,
     /// The changed rows of quotas. They stay decoded too, because each write changes its owner's.
     changed_quotas: BTreeMap<QuotaId, QuotaRow>,
@@ -138,7 +131,6 @@ impl<'v> WriteBatch<'v> {
             header_before: header.clone(),
             header,
             staged: BTreeMap::new(),
-            lookups: None,
             dirs: DirCache::default(),
             changed_quotas: BTreeMap::new(),
             link: OnceCell::new(),
@@ -310,33 +302,12 @@ impl<'v> WriteBatch<'v> {
         debug_assert!(!matches!(key[0], keys::HEADER | keys::DIRS));
         let value = match self.staged.get(key) {
             Some(staged) => staged.clone(),
-            None if matches!(key[0], keys::ENTRIES | keys::INTENTS) => self.look_up(key)?,
             None => self.view.get(key)?,
         };
         // Whether intents are looked up depends on the earlier commands of the write batch.
         if key[0] != keys::INTENTS {
             let bytes = key.len() + value.as_ref().map_or(0, Bytes::len);
             self.meter.charge_read(bytes)?;
-        }
-        Ok(value)
-    }
-
-    /// Caches the lookups of entries and intents from now on, for a step that repeats them. Each may read
-    /// every run.
-    pub(crate) fn cache_lookups(&mut self) {
-        self.lookups.get_or_insert_default();
-    }
-
-    fn look_up(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let Some(mut lookups) = self.lookups.as_ref().map(RefCell::borrow_mut) else {
-            return self.view.get(key);
-        };
-        if let Some(known) = lookups.get(key) {
-            return Ok(known.clone());
-        }
-        let value = self.view.get(key)?;
-        if value.as_ref().map_or(0, Bytes::len) <= LOOKUP_BYTES_MAX && lookups.len() < LOOKUPS_MAX {
-            lookups.insert(Bytes::copy_from_slice(key), value.clone());
         }
         Ok(value)
     }
