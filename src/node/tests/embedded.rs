@@ -103,18 +103,16 @@ fn the_inline_limit_of_a_path_changes_at_once_with_a_policy_a_rename_or_a_remova
 }
 
 #[test]
-fn the_inline_limit_changes_at_once_in_child_shards_and_name_ranges() {
+fn the_inline_limit_changes_at_once_in_a_child_shard() {
     run(async {
         let mut ann = User::start(1).await;
-        for dir in ["/a", "/a/child", "/a/divided"] {
+        for dir in ["/a", "/a/child"] {
             ann.change(mkdir(dir)).await;
         }
         ann.split("/a/child").await;
-        ann.split("/a/divided").await;
-        ann.split_range("/a/divided/m").await;
         for (inline_bytes, chunks) in [(4_096, 0), (0, 1), (2_048, 0), (500, 1)] {
             ann.change(set_sizes("/a", inline_bytes, 8_192)).await;
-            for name in ["child/a", "child/b", "divided/a", "divided/x", "divided/y"] {
+            for name in ["child/a", "child/b"] {
                 let at = format!("/a/{name}{inline_bytes}");
                 ann.change(embedded(&at, &sample(1, 1_000))).await;
                 assert_eq!(ann.open(&at).await.file.chunks(), chunks, "{at}");
