@@ -130,6 +130,11 @@ pub enum AdminRequest {
     AddJoinSecret(ProofKey),
     /// Shows or rotates the CA.
     Ca(CaRequest),
+    /// Declares the replica on a node the right one of a group whose replicas differ.
+    ResolveShard {
+        shard: GroupId,
+        keep: NodeId,
+    },
 }
 
 /// The key that is derived from a join secret. Its `Debug` shows nothing.

@@ -125,6 +125,7 @@ pub use client::facts::{KeyAccess, RequestCost, RequestFacts, RequestPaths};
 pub use client::frame::{RequestContext, RequestHeader, RequestedRole};
 pub use client::kind::CallKind;
 pub use client::{ClientRequest, ClientResponse};
+pub use cluster::disagreement::{Disagreement, Disagreements};
 pub use cluster::heartbeat::{
     ChunkSpace, ClockReport, Fault, FaultReport, GroupLocation, HandshakeRequest,
     HandshakeResponse, HeartbeatResponse, Incarnation, LivenessDelta, LocationCursor,

@@ -88,6 +88,9 @@ impl RootBatch<'_> {
             }
             RootCommand::AppendEvents { after, records } => self.append_events(after, records),
             RootCommand::SetAudited { path, is_audited } => self.set_audited(path, is_audited),
+            RootCommand::ChangeDisagreement { group, change } => {
+                self.change_disagreement(group, change)
+            }
             RootCommand::SetSettings { old, new } => self.set_settings(&old, &new),
             RootCommand::SetRedundancies { new, view_version } => {
                 self.set_redundancies(&new, view_version)

@@ -167,6 +167,21 @@ pub enum RootCommand {
     },
     /// Adds a path to those below which all access is recorded, or removes it.
     SetAudited { path: DfsPath, is_audited: bool },
+    /// Changes what is recorded about a group whose replicas differ. A repeat changes nothing.
+    ChangeDisagreement {
+        group: GroupId,
+        change: DisagreementChange,
+    },
+}
+
+/// A change of a [`Disagreement`](dfs_proto::Disagreement).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DisagreementChange {
+    /// Records one among these voters, unless the group has one.
+    Open(Vec<(ReplicaId, NodeId)>),
+    /// Records an operator's choice among its voters.
+    Keep(NodeId),
+    Close,
 }
 
 /// A change that the root leader makes to rotate the CA.

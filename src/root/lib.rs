@@ -86,8 +86,8 @@ mod users;
 pub use apply::apply;
 pub use bootstrap::{bootstrap, bootstrap_for_recovery};
 pub use command::{
-    BootstrapParams, CaChange, FirstCredentials, Rollback, RootCommand, RootEntry, RootOutput,
-    RootReply, StoredStep,
+    BootstrapParams, CaChange, DisagreementChange, FirstCredentials, Rollback, RootCommand,
+    RootEntry, RootOutput, RootReply, StoredStep,
 };
 pub use events::{events, facts, last_event};
 pub use limits::{

@@ -35,6 +35,9 @@ pub const KEY_PREFIX_BYTES_MAX: usize = 256;
 /// Maximum number of child shards. Every node caches the locations of all of them.
 pub const SHARDS_MAX: usize = 100_000;
 
+/// Maximum number of groups that are recorded as differing. Each adds about 20 bytes to the cluster view.
+pub(crate) const DISAGREEMENTS_MAX: usize = 10_000;
+
 /// A shard that is not registered this long after its allocation no longer counts for its user: the
 /// split has failed. A split takes a few seconds.
 pub(crate) const SHARD_REGISTRATION_MS_MAX: u64 = 60_000;

@@ -2,8 +2,8 @@
 //! shards are attached; these records only follow them.
 
 use crate::batch::{CommandResult, RootBatch, reject};
-use crate::command::RootOutput;
-use crate::limits::{ID_RANGE_LEN, SHARD_REGISTRATION_MS_MAX, SHARDS_MAX};
+use crate::command::{DisagreementChange, RootOutput};
+use crate::limits::{DISAGREEMENTS_MAX, ID_RANGE_LEN, SHARD_REGISTRATION_MS_MAX, SHARDS_MAX};
 use crate::read;
 use crate::records::{
     DESTROYED_SHARDS, HOME_SHARDS, REMOVED_SHARDS, SHARD_COUNT, SHARDS, ShardRecord, USER_SHARDS,
@@ -11,6 +11,7 @@ use crate::records::{
 };
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId, ReplicaId, Uid};
+use dfs_proto::{Disagreement, Disagreements};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -131,6 +132,52 @@ impl RootBatch<'_> {
             self.put(key(HOME_SHARDS, group.0), None);
             self.put(key(DESTROYED_SHARDS, group.0), encoded(group));
         }
+        let mut all = Disagreements::of(&self.cluster.extensions);
+        all.0.retain(|group, _| !groups.contains(group));
+        self.set_disagreements(&all);
         Ok(Ok(RootOutput::Nothing))
+    }
+
+    /// Changes what is recorded about a group whose replicas differ.
+    pub fn change_disagreement(
+        &mut self,
+        group: GroupId,
+        change: DisagreementChange,
+    ) -> CommandResult {
+        let mut all = Disagreements::of(&self.cluster.extensions);
+        match (change, all.0.get_mut(&group)) {
+            (DisagreementChange::Open(_), Some(_)) => {}
+            (DisagreementChange::Open(_), None) if read::is_destroyed(self.view, group)? => {}
+            (DisagreementChange::Open(voters), None) => {
+                if all.0.len() >= DISAGREEMENTS_MAX {
+                    let why = format!("the replicas of {DISAGREEMENTS_MAX} groups differ already");
+                    return reject(Code::Failed, why, "resolve those first");
+                }
+                all.0.insert(group, Disagreement { voters, kept: None });
+            }
+            (DisagreementChange::Keep(_), None) => {
+                let why = format!("the replicas of shard {group} are not known to differ");
+                return reject(Code::Conflict, why, "`dfs fsck` compares them");
+            }
+            (DisagreementChange::Keep(node), Some(known)) => {
+                if known.voters.iter().all(|(_, on)| *on != node) {
+                    let why = format!(
+                        "node {node} has none of the replicas of shard {group} that differ"
+                    );
+                    return reject(Code::NotFound, why, "`dfs status` names their nodes");
+                }
+                known.kept = Some(node);
+            }
+            (DisagreementChange::Close, _) => drop(all.0.remove(&group)),
+        }
+        self.set_disagreements(&all);
+        Ok(Ok(RootOutput::Nothing))
+    }
+
+    fn set_disagreements(&mut self, all: &Disagreements) {
+        if *all != Disagreements::of(&self.cluster.extensions) {
+            self.cluster.extensions.set_or_remove(all);
+            self.cluster.view = self.cluster.view.saturating_add(1);
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Tests each command of the root group against in-memory records.
 
 mod accounts;
+mod disagreements;
 mod events;
 mod join_secret;
 mod redundancies;

@@ -20,15 +20,16 @@ dfs fsck --quick /photos";
 /// Check metadata and stored data for corruption
 ///
 /// Checks the metadata, the chunk references and the stored data, and names each affected file with
-/// its version. It changes no file; nodes replace the corrupt copies that it finds. Exits with
-/// status 8 if it finds a problem.
+/// its version. It also compares the replicas of each shard. It changes no file; nodes replace the
+/// corrupt copies that it finds, and a replica that differs from a majority. Exits with status 8 if
+/// it finds a problem.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Skip reading and verifying the stored data
     #[arg(long)]
     quick: bool,
-    /// Any path in the shard to check
+    /// Any path in the shard to check; `/` checks all shards
     #[arg(value_name = "PATH", default_value = "/", value_parser = paths::remote())]
     path: String,
 }
@@ -53,7 +54,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             "start any nodes that are down; what another node still has is repaired from it (`dfs \
              scrub --now` starts that for metadata); if a file's chunk stays missing while all \
              nodes are up, run `dfs repair --from REPO` with a backup, put the file again, restore an \
-             older version, or remove it",
+             older version, or remove it; if replicas differ, `dfs status` says what to do",
         )
         .into())
 }

@@ -36,7 +36,9 @@ const MERGE_EXAMPLES: &str = "\
 # Merge the shard at /photos back into its parent
 dfs shard merge /photos
 # Remove the empty range of /logs that starts at 2025
-dfs shard merge /logs --at 2025";
+dfs shard merge /logs --at 2025
+# Merge that range although it has entries
+dfs shard merge /logs --at 2025 --with-entries";
 
 const TRANSFER_EXAMPLES: &str = "\
 # Make node 3 the leader of shard 2
@@ -45,6 +47,10 @@ dfs shard transfer 2 --to 3";
 const MOVE_EXAMPLES: &str = "\
 # Move two replicas of shard 2 to nodes 4 and 5
 dfs shard move 2 --to 4,5";
+
+const RESOLVE_EXAMPLES: &str = "\
+# Rebuild the replicas of shard 2 that differ from the one on node 3
+dfs shard resolve 2 --keep 3";
 
 /// List, split, merge and move metadata shards
 #[derive(clap::Args)]
@@ -79,7 +85,8 @@ enum Verb {
         /// Root directory of the shard
         #[arg(value_name = "PATH", value_parser = paths::remote())]
         path: String,
-        /// Merge the name range that has NAME; it must be empty, and have no locks or snapshots
+        /// Merge the name range that has NAME; it must be empty unless --with-entries is given, and
+        /// be in no snapshot
         #[arg(long, value_name = "NAME")]
         at: Option<String>,
         /// Also merge a name range that has entries, under the limits for a shard
@@ -110,6 +117,20 @@ enum Verb {
         /// Ids or names of the destination nodes, of which those that have a replica keep it
         #[arg(long, value_name = "NODE", required = true, num_args = 1.., value_delimiter = ',')]
         to: Vec<String>,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
+    },
+    /// Choose the right replica of a shard whose replicas differ without a majority
+    ///
+    /// Each replica that differs from it is stopped, saved in `set-aside/` if there is space, and
+    /// rebuilt. That happens to one at each comparison; `dfs fsck` starts the next at once.
+    #[command(after_help = RESOLVE_EXAMPLES)]
+    Resolve {
+        /// Shard id, as shown by `dfs status`; 0 is the root group
+        shard: u64,
+        /// Id or name of the node whose replica is right
+        #[arg(long, value_name = "NODE")]
+        keep: String,
         #[command(flatten)]
         confirm: ConfirmFlags,
     },
@@ -180,6 +201,24 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             };
             client.admin().call(request).await?
         }
+        Verb::Resolve {
+            shard,
+            keep,
+            confirm,
+        } => {
+            let shard = GroupId(shard);
+            let keep = resolve(&client, keep).await?;
+            let action = format!(
+                "rebuild the replicas of shard {shard} that differ from the one on node {keep}"
+            );
+            if !confirm.allow(cx, &action).await? {
+                return Ok(());
+            }
+            client
+                .admin()
+                .call(admin::ResolveShard { shard, keep })
+                .await?
+        }
         Verb::Move { shard, to, confirm } => {
             let shard = GroupId(shard);
             let mut to = resolve_all(&client, &to).await?;
@@ -235,9 +274,12 @@ fn describe_range_merge(
         .get(RouteKey::position(dir, at.as_bytes()))
         .map(|index| &shards[index]);
     match owner.filter(|it| it.prefix != dir.as_str() && dir_of(&it.prefix) == dir.as_str()) {
-        None => Err(Error::not_found(format!("no name range has {at}")).at(dir)),
+        None => Err(Error::not_found(format!("the name {at} is in no name range of it")).at(dir)),
         Some(range) if range.entries > 0 && !with_entries => {
-            Err(Error::new(Code::NotEmpty, format!("the range at {at} is not empty")).at(dir))
+            let error = Error::new(Code::NotEmpty, format!("the range at {at} is not empty"));
+            Err(error
+                .at(dir)
+                .hint("add --with-entries to copy them into the parent shard"))
         }
         Some(range) => Ok(format!(
             "merge shard {} ({dir} at {at}) with its {} into its parent, unless it has locks or snapshots",

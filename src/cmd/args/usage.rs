@@ -15,6 +15,7 @@ pub const UNIMPLEMENTED: &[&str] = &[
     "node weight --op-id",
     "shard merge --op-id",
     "shard move --op-id",
+    "shard resolve --op-id",
     "shard split --op-id",
     "shard transfer --op-id",
     "token create --op-id",

@@ -223,7 +223,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::SeparatesLinks => "a file has hard links both inside and outside the range",
         R::RangeTooLarge => "the range has too many names for one split",
         R::RangeInUse => {
-            "the range has locks or snapshots, or its parent has too many separate intervals"
+            "the range has locks or is in a snapshot, or its parent has taken back 256 ranges"
         }
         R::HasMovedLocks => "a file with advisory locks has recently been moved out of it",
         R::RangeLocked { holder, .. } => {
@@ -412,7 +412,7 @@ fn hint(reason: Reason) -> Option<String> {
         R::SeparatesLinks => "split at another name, or replace those links with copies",
         R::RangeTooLarge => "split at a later name first",
         R::RangeInUse => {
-            "try again once they are gone; a small, unused range is merged automatically"
+            "try again when they are gone; a removed snapshot counts until it has been cleaned up"
         }
         R::HasMovedLocks => "try again after the TTL of those locks",
         R::LeaseLost => "lock it again, and read it again before you change it",
@@ -441,9 +441,7 @@ fn hint(reason: Reason) -> Option<String> {
         R::OpIdReused => "use a new id for a new operation",
         R::SessionExpired => "check whether it took effect before you repeat it with a new id",
         R::AlreadyShardRoot => "name a directory in it",
-        R::HasChildShards => {
-            "merge those first; a directory stays divided while its name ranges have entries"
-        }
+        R::HasChildShards => "merge those first; a name range needs --at NAME --with-entries",
         R::HasUploads => "try again when the upload has finished",
         R::TooLargeToMerge { .. } => "leave it as it is: a shard costs little",
         R::HasEvictedSlots => "try again in two hours",

@@ -187,11 +187,21 @@ impl Placement {
             None => return Ok(false),
         };
         if let MemberChange::ChangeVoters(voters) = &step
-            && requested.is_empty()
             && !members.joint
+            && let Some(disagreement) = self.cluster.disagreement(group)
         {
-            let leaving = (replicas.iter()).filter(|it| !it.broken && !voters.contains(&it.id));
-            self.ensure_none_differs(group, leaving.map(|it| it.node))?;
+            // Any of its voters may be the right one, or may decide when it returns.
+            let view = self.cluster.view();
+            let is_needed = |it: &MemberState| {
+                disagreement.voters.contains(&(it.id, it.node))
+                    && !it.broken
+                    && view
+                        .node(it.node)
+                        .is_some_and(|it| it.state.is_in_cluster())
+            };
+            if (replicas.iter()).any(|it| is_needed(it) && !voters.contains(&it.id)) {
+                self.cluster.ensure_replicas_agree(group)?;
+            }
         }
         let change = step.to_string();
         self.apply_member_change(group, raft, &replicas, step)

@@ -55,10 +55,7 @@ impl Placement {
             return Ok(true);
         }
         self.ensure_relocation_targets(to)?;
-        // The balancer's requests have no first call.
-        if !first && self.relocation_targets(group) != *to {
-            self.ensure_none_differs(group, voters.iter().map(|(_, node)| *node))?;
-        }
+        self.cluster.ensure_replicas_agree(group)?;
         let Some(replicas) = self.member_states(group, &raft) else {
             return Err(Error::new(Code::Redirect, "not the leader"));
         };
@@ -104,21 +101,6 @@ impl Placement {
         requests.insert(group, (to.clone(), now));
         self.replicas.mark_for_visit(group);
         Ok(false)
-    }
-
-    /// Fails if the replica on one of these nodes differs from others without a majority. It may be
-    /// the right one, so only an operator's move removes it.
-    pub(super) fn ensure_none_differs(
-        &self,
-        group: GroupId,
-        mut nodes: impl Iterator<Item = NodeId>,
-    ) -> Result<()> {
-        let differing = self.status.differing_nodes(group);
-        if nodes.any(|it| differing.contains(&it)) {
-            let why = format!("the replicas of group {group} differ, so they stay where they are");
-            return Err(Error::new(Code::Busy, why));
-        }
-        Ok(())
     }
 
     fn ensure_relocation_targets(&self, nodes: &BTreeSet<NodeId>) -> Result<()> {

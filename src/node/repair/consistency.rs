@@ -5,9 +5,11 @@
 //! In a busy group, the position is that of a hash marker, at which each replica keeps a read view.
 //! An idle group is compared as it is, and stays quiesced.
 //!
-//! 1. A replica is stopped only if a majority of all voters agree on another hash, and the group has
-//!    a quorum without it. It is then replaced like any broken replica: one at a time, under a new id.
-//! 2. Without such a majority nothing is erased, and the leader's node reports the group.
+//! 1. A replica is stopped only if a majority of all voters, or the one that an operator keeps, have
+//!    another hash, and the group has a quorum without it. It is then replaced like any broken
+//!    replica: one at a time, under a new id.
+//! 2. Otherwise the root group records a disagreement. Until that is closed, its voters are neither
+//!    moved nor merged, and no later voter counts for a majority.
 //! 3. No read view outlives [`HASH_TIME_MAX`], because LMDB reuses no freed pages meanwhile.
 
 mod verdict;
@@ -19,10 +21,11 @@ use crate::replica::state_machine::no_replica;
 use crate::replica::state_machine::snapshot::shard_tree;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
+use dfs_core::types::{GroupId, LogIndex, ReplicaId};
 use dfs_env::worker::{Errors, Worker};
 use dfs_proto::call;
 use dfs_raft::RaftGroup;
+use dfs_root::DisagreementChange;
 use dfs_store::meta::snapshot::StateHasher;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -67,10 +70,7 @@ impl ConsistencyWorker {
     fn schedule(&mut self, repair: &Repair, now: Duration) {
         for group in repair.replicas.due(&mut self.visits) {
             let raft = repair.replicas.raft(group);
-            let raft = raft.filter(|it| it.members().voters.len() > 1);
-            if raft.is_none() {
-                repair.consistency.disagreements.lock().remove(&group);
-            }
+            let raft = raft.filter(|it| repair.can_differ(group, it));
             let Some(status) = raft.filter(|it| it.is_leader()).map(|it| it.status()) else {
                 self.equal_at.remove(&group);
                 self.due_at.remove(&group);
@@ -137,7 +137,14 @@ impl Repair {
             return Ok((index, verdict));
         };
         let is_diverged = |replica| diverged.iter().any(|(it, _)| *it == replica);
-        self.ensure_quorum_without(&raft, diverged).await?;
+        // Those that differ from an operator's choice may be a majority.
+        let is_chosen = (self.cluster.disagreement(group)).is_some_and(|it| it.kept.is_some());
+        let stopped = if is_chosen { &diverged[..1] } else { diverged };
+        if let Err(error) = self.ensure_quorum_without(&raft, stopped).await {
+            self.record_disagreement(group, raft.members().voters)
+                .await?;
+            return Err(error);
+        }
         if is_diverged(raft.status().replica)
             && let Err(error) = raft
                 .step_down_to(|it| !is_diverged(it), LEADER_TRANSFER_TIMEOUT)
@@ -145,7 +152,7 @@ impl Repair {
         {
             tracing::debug!(%group, %error, "the other voters must hold an election");
         }
-        let stops = diverged.iter().map(async |&(replica, node)| {
+        let stops = stopped.iter().map(async |&(replica, node)| {
             if node == self.local.id {
                 return self.stop_diverged(group, replica, index).await;
             }
@@ -159,6 +166,19 @@ impl Repair {
         });
         join_all(stops).await.into_iter().collect::<Result<()>>()?;
         Ok((index, verdict))
+    }
+
+    /// Returns false for a group that needs no comparison.
+    fn can_differ(&self, group: GroupId, raft: &RaftGroup) -> bool {
+        raft.members().voters.len() > 1 || self.cluster.disagreement(group).is_some()
+    }
+
+    async fn record_disagreement(&self, group: GroupId, voters: Vec<Voter>) -> Result<()> {
+        if self.cluster.disagreement(group).is_some() {
+            return Ok(());
+        }
+        let open = DisagreementChange::Open(voters);
+        self.cluster.change_disagreement(group, open).await
     }
 
     /// Fails unless the other voters are a quorum now (rule 1). A hash may be a minute old.
@@ -210,7 +230,11 @@ impl Repair {
             attempts_left -= 1;
             let on_missing = |error: &Error| *missing.lock() = Some(error.clone());
             match self.compare_voters(group, is_idle, on_missing).await {
-                Ok((index, Verdict::Diverged(all))) => break (all, index, "those of a majority"),
+                Ok((index, Verdict::Diverged(all))) => {
+                    let kept = self.cluster.disagreement(group).and_then(|it| it.kept);
+                    let how = kept.map_or("those of a majority", |_| "those of the chosen replica");
+                    break (all, index, how);
+                }
                 Ok((index, Verdict::NoMajority(all))) => {
                     break (all, index, "those of another replica");
                 }
@@ -246,7 +270,7 @@ impl Repair {
     ) -> Result<(LogIndex, Verdict)> {
         let raft = self.replicas.ensure_leader(group)?;
         let members = raft.members();
-        if members.voters.len() < 2 || members.joint {
+        if !self.can_differ(group, &raft) || members.joint {
             return Ok((LogIndex(0), Verdict::Incomplete));
         }
         let index = if is_idle {
@@ -258,19 +282,22 @@ impl Repair {
             let hash = self.hash_of_voter(group, *voter, index).await;
             (*voter, hash.inspect_err(&on_missing).ok())
         });
-        let verdict = decide(&join_all(hashes).await);
+        let hashes = join_all(hashes).await;
+        let disagreement = self.cluster.disagreement(group);
+        let verdict = decide(&hashes, disagreement.as_ref());
         // Rule 1 holds only for the present voters.
         if !raft.is_leader() || raft.members() != members {
             let why = format!("the leader or the members of group {group} have changed");
             return Err(Error::new(Code::Busy, why));
         }
-        let mut disagreements = self.consistency.disagreements.lock();
         match &verdict {
             Verdict::Incomplete => return Ok((index, verdict)),
-            Verdict::Equal | Verdict::Diverged(_) => drop(disagreements.remove(&group)),
-            Verdict::NoMajority(voters) => {
-                disagreements.insert(group, voters.iter().map(|(_, node)| *node).collect());
+            Verdict::Equal if disagreement.is_some() => {
+                let close = DisagreementChange::Close;
+                self.cluster.change_disagreement(group, close).await?;
             }
+            Verdict::Equal | Verdict::Diverged(_) => {}
+            Verdict::NoMajority(_) => self.record_disagreement(group, members.voters).await?,
         }
         self.replicas.metrics().comparisons.inc();
         Ok((index, verdict))
@@ -297,24 +324,17 @@ impl Repair {
         self.cluster.peers().call(node, request, timeout).await
     }
 
-    /// Like [`Self::hash_state`], for a leader on another node, which reports the group from now on.
-    pub(crate) async fn hash_state_for_peer(
-        &self,
-        group: GroupId,
-        replica: ReplicaId,
-        index: LogIndex,
-    ) -> Result<u64> {
-        let hash = self.hash_state(group, replica, index).await?;
-        self.consistency.disagreements.lock().remove(&group);
-        Ok(hash)
-    }
-
     /// Returns the hash of a local replica's records as of a marker, or of its last entry.
     ///
     /// # Errors
     /// `redirect` if the replica is not running; `busy` if it is at another index, or the hash takes
     /// too long; the error of a read.
-    async fn hash_state(&self, group: GroupId, replica: ReplicaId, index: LogIndex) -> Result<u64> {
+    pub(crate) async fn hash_state(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+        index: LogIndex,
+    ) -> Result<u64> {
         let busy = |why: &str| {
             let why = format!("replica {replica} of group {group} gives no hash: {why}");
             Error::new(Code::Busy, why)
@@ -349,7 +369,7 @@ impl Repair {
         }
     }
 
-    /// Stops a local replica that differed from a majority at this index, and has it replaced.
+    /// Stops a local replica that differed from the others at this index, and has it replaced.
     pub(crate) async fn stop_diverged(
         &self,
         group: GroupId,
@@ -360,7 +380,7 @@ impl Repair {
         if self.replicas.local_replica_id(group) != Some(replica) {
             return Ok(());
         }
-        tracing::error!(%group, %replica, %index, "a replica differs from a majority");
+        tracing::error!(%group, %replica, %index, "a replica differs from the others");
         *self.consistency.last_diverged.lock() = Some((group, self.env.clock.now()));
         let stopped = self.replicas.stop_diverged(group, replica).await;
         self.local.heartbeat_now.notify_one();
@@ -371,10 +391,5 @@ impl Repair {
     pub(crate) fn recently_diverged(&self) -> Option<GroupId> {
         let (group, at) = (*self.consistency.last_diverged.lock())?;
         (self.env.clock.now() < at + REPORTED_FOR).then_some(group)
-    }
-
-    /// Returns the groups whose voters differ without a majority, with the nodes that gave a hash.
-    pub(crate) fn disagreements(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
-        self.consistency.disagreements.lock().clone()
     }
 }

@@ -1,8 +1,8 @@
 //! What the consistency checks of a node share.
 
-use dfs_core::types::{GroupId, NodeId};
+use dfs_core::types::GroupId;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -13,8 +13,6 @@ pub(crate) struct ConsistencyState {
     pub(super) hash_permits: Semaphore,
     /// The groups to compare at once.
     pub(super) requested: Mutex<BTreeSet<GroupId>>,
-    /// The groups whose voters this node has found to differ without a majority, with their nodes.
-    pub(super) disagreements: Mutex<BTreeMap<GroupId, Vec<NodeId>>>,
     /// The group of the local replica that was last stopped, and the monotonic time of that.
     pub(super) last_diverged: Mutex<Option<(GroupId, Duration)>>,
 }
@@ -24,7 +22,6 @@ impl Default for ConsistencyState {
         ConsistencyState {
             hash_permits: Semaphore::new(HASHES_MAX),
             requested: Mutex::default(),
-            disagreements: Mutex::default(),
             last_diverged: Mutex::default(),
         }
     }

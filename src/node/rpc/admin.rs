@@ -23,7 +23,7 @@ use dfs_proto::{
     TokenRole, UserInfo,
 };
 use dfs_ring::Ring;
-use dfs_root::RootCommand;
+use dfs_root::{DisagreementChange, RootCommand};
 use futures::future::join_all;
 use std::time::Duration;
 
@@ -143,6 +143,15 @@ impl Node {
                 self.placement.transfer_leadership(shard, to).await?;
                 Ok(AdminResponse::Done(format!(
                     "node {to} leads shard {shard}"
+                )))
+            }
+            AdminRequest::ResolveShard { shard, keep } => {
+                self.cluster.ensure_group_known(shard).await?;
+                let change = DisagreementChange::Keep(keep);
+                self.cluster.change_disagreement(shard, change).await?;
+                Ok(AdminResponse::Done(format!(
+                    "shard {shard} keeps the replica on node {keep}; those that differ from it are \
+                     rebuilt, one at each comparison"
                 )))
             }
             AdminRequest::MoveShard { shard, to, first } => {

@@ -353,7 +353,7 @@ impl Node {
                 replica,
                 index,
             } => {
-                let hash = self.repair.hash_state_for_peer(group, replica, index);
+                let hash = self.repair.hash_state(group, replica, index);
                 hash.await.map(PeerResponse::StateHash)
             }
             PeerRequest::StopDiverged {

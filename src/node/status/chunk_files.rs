@@ -246,3 +246,14 @@ fn scan_prefix(
         visit(key, value).map(|()| true)
     })
 }
+
+/// Names a file version in a finding.
+pub(super) fn describe_version(file: &LostFile) -> String {
+    let path = &file.path;
+    let version = file.version;
+    match file.state {
+        VersionState::Current => format!("{path}: version {version}"),
+        VersionState::Old => format!("{path}: old version {version}"),
+        VersionState::Removed => format!("{path}: version {version}, in the trash"),
+    }
+}

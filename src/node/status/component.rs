@@ -14,7 +14,7 @@ use crate::status::vitals::Vitals;
 use crate::status::vitals::snapshots::SnapshotVitals;
 use crate::storage::Storage;
 use crate::txn::coordinator::Coordinator;
-use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
+use dfs_core::types::{GroupId, LogIndex, ReplicaId};
 use dfs_env::Env;
 use dfs_env::worker::Runner;
 use parking_lot::Mutex;
@@ -108,12 +108,6 @@ impl Status {
     /// Returns the running samples of `dfs top`.
     pub(crate) fn samplers(&self) -> &Samplers {
         &self.samplers
-    }
-
-    /// Returns the nodes whose replicas of a group differ without a majority.
-    pub(crate) fn differing_nodes(&self, group: GroupId) -> Vec<NodeId> {
-        let nodes = self.repair.disagreements().remove(&group);
-        nodes.unwrap_or_default()
     }
 
     /// Returns the runner whose workers appear in the metrics.

@@ -9,14 +9,15 @@
 //! single part, because it runs under one read view.
 
 use crate::chunk::survey::ChunkSurvey;
-use crate::status::chunk_files::files_of;
+use crate::status::chunk_files::{describe_version, files_of};
 use crate::status::component::Status;
 use crate::storage::GroupView;
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, ChunkId, DfsPath, GroupId, NodeId, ReadLevel, Redundancy};
+use dfs_core::types::{
+    ChunkHash, ChunkId, DfsPath, GroupId, LogIndex, NodeId, ReadLevel, Redundancy,
+};
 use dfs_proto::{
-    CheckedChunks, ChunkCheck, ClientResponse, FsckCursor, FsckPart, LostFile, REMOVED_PREFIX,
-    VersionState, call,
+    CheckedChunks, ChunkCheck, ClientResponse, FsckCursor, FsckPart, REMOVED_PREFIX, call,
 };
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,6 +132,9 @@ impl Status {
                 shard.read(ReadLevel::Linearizable, exists).await?;
                 self.fsck_records(shard.id, chunks, &mut found).await?;
                 Box::pin(self.fsck_snapshots(shard.id, &mut found)).await?;
+                if path.is_root() {
+                    Box::pin(self.fsck_by_id(GroupId::ROOT, None, &mut found)).await;
+                }
                 Some(if chunks {
                     FsckCursor::Chunks(self.initial_fsck_cursors())
                 } else {
@@ -216,15 +220,20 @@ impl Status {
     }
 
     /// Checks the records (`from` is `None`) or some references of a shard that this node leads.
-    /// Also returns where the next part starts.
+    /// Also returns where the next part starts. Of the root group, it only compares the replicas.
     pub(crate) async fn fsck_detached_shard(
         &self,
         group: GroupId,
         from: Option<ChunkHash>,
     ) -> Result<(FsckPart, Option<ChunkHash>)> {
+        let mut found = FsckPart::default();
+        if group == GroupId::ROOT {
+            let differences = self.repair.find_differences(group, LogIndex(0), false);
+            found.report.problems = Box::pin(differences).await?;
+            return Ok((found, None));
+        }
         let shard = self.replicas.shard(group)?;
         shard.raft.read_barrier().await?;
-        let mut found = FsckPart::default();
         let Some(from) = from else {
             self.fsck_records(group, true, &mut found).await?;
             if shard.machine.prefix().is_some() {
@@ -247,6 +256,9 @@ impl Status {
     async fn fsck_records(&self, shard: GroupId, chunks: bool, found: &mut FsckPart) -> Result<()> {
         let own = self.repair.check_records(shard).await?;
         let mut report = own.report;
+        for problem in &mut report.problems {
+            *problem = format!("node {}, group {shard}: {problem}", self.local.id);
+        }
         let all_responded = self.repair.check_follower_records(shard, &mut report).await;
         let differences = Box::pin(
             self.repair
@@ -478,15 +490,5 @@ impl Status {
         let shard = self.replicas.shard(shard)?;
         let referenced = shard.read(ReadLevel::Linearizable, read).await?;
         Ok(referenced.contains(&true))
-    }
-}
-
-fn describe_version(file: &LostFile) -> String {
-    let path = &file.path;
-    let version = file.version;
-    match file.state {
-        VersionState::Current => format!("{path}: version {version}"),
-        VersionState::Old => format!("{path}: old version {version}"),
-        VersionState::Removed => format!("{path}: version {version}, in the trash"),
     }
 }

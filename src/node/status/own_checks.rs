@@ -2,7 +2,7 @@
 //! than corruption, and its traffic.
 
 use crate::status::component::Status;
-use crate::status::health::checks::{critical, warning};
+use crate::status::health::checks::warning;
 use crate::status::vitals::certificates;
 use crate::status::vitals::lag::Follower;
 use crate::status::vitals::rates::Counters;
@@ -34,7 +34,7 @@ impl Status {
         checks.extend(self.unsplittable.lock().clone());
         checks.extend(self.bucket_checks.lock().clone());
         checks.extend(self.gc_check());
-        checks.extend(self.consistency_checks());
+        checks.extend(self.divergence_check());
         let followers = self.followers();
         let counters = Counters {
             at: now,
@@ -191,28 +191,15 @@ impl Status {
         checks
     }
 
-    fn consistency_checks(&self) -> Vec<HealthCheck> {
-        let mut checks = Vec::new();
-        for (group, nodes) in self.repair.disagreements().into_iter().take(REPORTED_MAX) {
-            let nodes = Vec::from_iter(nodes.iter().map(|node| format!("node {node}"))).join(", ");
-            let what = format!(
-                "the replicas of group {group} on {nodes} differ, and no majority of its voters agree"
-            );
-            let hint = "start the nodes of its other voters; if all run, make a backup and run \
-                        `dfs fsck`";
-            let subject = format!("shard {group}");
-            checks.push(critical("replicas_differ", &subject, what, hint));
-        }
-        if let Some(group) = self.repair.recently_diverged() {
-            let subject = format!("node {}", self.local.id);
-            let what = format!(
-                "{subject}: its replica of group {group} differed from a majority, and is rebuilt"
-            );
-            let hint = "the old one is kept in `set-aside/` of its data directory; test the \
-                        machine's memory, and report this as a bug";
-            checks.push(warning("replica_diverged", &subject, what, hint));
-        }
-        checks
+    fn divergence_check(&self) -> Option<HealthCheck> {
+        let group = self.repair.recently_diverged()?;
+        let subject = format!("node {}", self.local.id);
+        let what = format!(
+            "{subject}: its replica of group {group} differed from the others, and is rebuilt"
+        );
+        let hint = "the old one is kept in `set-aside/` of its data directory; test the \
+                    machine's memory, and report this as a bug";
+        Some(warning("replica_diverged", &subject, what, hint))
     }
 
     fn gc_check(&self) -> Option<HealthCheck> {

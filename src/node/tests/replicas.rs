@@ -82,7 +82,7 @@ fn the_state_at_a_marker_is_hashed_after_later_entries_but_not_for_ever() {
         let process = TestProcess::start(&SimDisk::new(48)).await.unwrap();
         let shard = process.shard();
         let replica = shard.raft.status().replica;
-        let hash_at = |index| (process.node.repair).hash_state_for_peer(GROUP, replica, index);
+        let hash_at = |index| (process.node.repair).hash_state(GROUP, replica, index);
         let last = || LogIndex(shard.raft.status().applied);
         // The entry changes the shard's time.
         let change_after = async |seconds| {
@@ -161,7 +161,7 @@ fn a_row_that_nothing_leads_to_does_not_count_in_the_hash() {
             (store.publish((GROUP, record.replica), applied, vec![row])).unwrap();
             let repair = &process.node.repair;
             repair
-                .hash_state_for_peer(GROUP, record.replica, index)
+                .hash_state(GROUP, record.replica, index)
                 .await
                 .unwrap()
         };

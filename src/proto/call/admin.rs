@@ -55,6 +55,7 @@ calls! {
     SplitRange { path: DfsPath, at: Name } -> GroupId { SplitOff(shard) => shard }
     MergeRange { path: DfsPath, at: Name, require_empty: bool } -> String { Done(text) => text }
     TransferShard { shard: GroupId, to: NodeId } -> String { Done(text) => text }
+    ResolveShard { shard: GroupId, keep: NodeId } -> String { Done(text) => text }
     /// Returns `None` while the move is in progress.
     MoveShard { shard: GroupId, to: Vec<NodeId>, first: bool } -> Option<String> {
         Done(text) => Some(text),

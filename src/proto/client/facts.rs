@@ -300,6 +300,7 @@ fn of_admin(request: &AdminRequest) -> RequestFacts<'static> {
         | R::MergeRange { .. }
         | R::TransferShard { .. }
         | R::MoveShard { .. }
+        | R::ResolveShard { .. }
         | R::Recover(RecoveryRequest::Start { dry_run: false, .. } | RecoveryRequest::Finish) => {
             admin_change(WriteAll)
         }

@@ -1,5 +1,6 @@
 //! Joining, node heartbeats and the cluster view.
 
+pub(crate) mod disagreement;
 pub(crate) mod heartbeat;
 pub(crate) mod join;
 pub mod join_secret;

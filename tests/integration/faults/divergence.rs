@@ -57,6 +57,24 @@ fn lead_with(cluster: &Cluster, node: usize) {
     });
 }
 
+fn until_difference_is_reported(cluster: &Cluster) {
+    until(WITHIN, "the difference is reported", || {
+        cluster.dfs(&["fsck"]);
+        has_check(cluster, "replicas_differ")
+    });
+}
+
+/// Returns a cluster in which only node 0 has the right content.
+fn with_three_versions() -> Cluster {
+    let mut cluster = with_file();
+    for (node, last) in [(1, b'1'), (2, b'2')] {
+        change_file(&mut cluster, node, last);
+        cluster.run(node);
+    }
+    until_difference_is_reported(&cluster);
+    cluster
+}
+
 #[track_caller]
 fn assert_rebuilt(cluster: &Cluster, node: usize) {
     until(WITHIN, "the replica is saved", || {
@@ -98,10 +116,7 @@ fn without_a_majority_the_cluster_is_red_and_no_replica_is_erased() {
     cluster.run(1);
     cluster.until_health("green", WITHIN);
     cluster.stop(2);
-    until(WITHIN, "the difference is reported", || {
-        cluster.dfs(&["fsck"]);
-        has_check(&cluster, "replicas_differ")
-    });
+    until_difference_is_reported(&cluster);
     assert_eq!(cluster.status()["health"], "red");
     assert!((0..3).all(|node| saved_replicas(&cluster, node) == 0));
     // The third voter decides.
@@ -114,43 +129,113 @@ fn without_a_majority_the_cluster_is_red_and_no_replica_is_erased() {
     assert!(!has_check(&cluster, "replicas_differ"));
 }
 
+#[test]
+fn an_operator_chooses_among_three_versions() {
+    let cluster = with_three_versions();
+    lead_with(&cluster, 2);
+    let right = cluster.members[0].id.to_string();
+    let resolve = |shard| cluster.dfs(&["shard", "resolve", shard, "--keep", &right]);
+    assert!(resolve("2").fails(4).contains("not known to differ"));
+    resolve("1").ok();
+    until(2 * WITHIN, "fsck finds nothing", || {
+        cluster.dfs(&["fsck"]).status == 0
+    });
+    assert!(!has_check(&cluster, "replicas_differ"));
+    assert_eq!([0, 1, 2].map(|it| saved_replicas(&cluster, it)), [0, 1, 1]);
+    lead_with(&cluster, 2);
+    assert_eq!(cluster.dfs(&["cat", "/file"]).ok(), CONTENT);
+}
+
 mod slow {
     use super::*;
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    /// Only node 0 is right. Neither a drain nor a wrong leader, also a restarted one, removes its replica.
     #[test]
-    fn only_an_operator_moves_a_replica_that_differs_without_a_majority() {
-        let mut cluster = with_file();
-        for (node, last) in [(1, b'1'), (2, b'2')] {
-            change_file(&mut cluster, node, last);
+    fn replicas_that_differ_without_a_majority_stay_where_they_are() {
+        let mut cluster = with_three_versions();
+        let new = cluster.join();
+        let [right, new] = [0, new].map(|it| cluster.members[it].id);
+        cluster.dfs(&["node", "drain", &right.to_string()]).ok();
+        for node in 0..3 {
+            cluster.stop(node);
             cluster.run(node);
         }
-        lead_with(&cluster, 0);
-        until(WITHIN, "the difference is reported", || {
-            cluster.dfs(&["fsck"]);
-            has_check(&cluster, "replicas_differ")
-        });
-        let new = cluster.join();
-        let [drained, new] = [2, new].map(|it| cluster.members[it].id);
-        cluster.dfs(&["node", "drain", &drained.to_string()]).ok();
-        let shards_on = |node: u64| {
-            let status = cluster.status();
-            let shards = status["shards"].as_array().unwrap().iter();
-            let there =
-                shards.filter(|it| it["replicas"].as_array().unwrap().contains(&node.into()));
-            Vec::from_iter(there.map(|it| it["shard"].as_u64().unwrap()))
-        };
+        lead_with(&cluster, 1);
         until(WITHIN, "only that replica stays", || {
-            shards_on(drained) == [1]
+            shards_on(&cluster, right) == [1]
         });
+        assert!(has_check(&cluster, "replicas_differ"));
+        let moved = ["shard", "move", "1", "--to", &new.to_string()];
+        assert!(cluster.dfs(&moved).fails(4).contains("dfs shard resolve"));
         // The comparison is repeated, so the refusal is not a matter of timing.
         assert!(cluster.dfs(&["fsck"]).stdout.contains("another replica"));
-        assert_eq!(shards_on(drained), [1]);
-        let moved = ["shard", "move", "1", "--to", &new.to_string()];
-        cluster.dfs(&moved).ok();
-        until(WITHIN, "the move has replaced it", || {
-            shards_on(drained).is_empty()
+        assert_eq!(shards_on(&cluster, right), [1]);
+    }
+
+    /// The replacement of the third voter is a copy of the wrong leader.
+    #[test]
+    fn a_wrong_leader_cannot_make_its_own_majority() {
+        let mut cluster = with_file();
+        change_file(&mut cluster, 1, b'1');
+        cluster.run(1);
+        lead_with(&cluster, 1);
+        cluster.stop(2);
+        until_difference_is_reported(&cluster);
+        let new = cluster.join();
+        let [lost, new] = [2, new].map(|it| cluster.members[it].id);
+        lead_with(&cluster, 1);
+        let remove = ["node", "rm", "--force", &lost.to_string()];
+        until(WITHIN, "the node is removed", || {
+            cluster.dfs(&remove).status == 0
         });
+        until(WITHIN, "its replica is replaced", || {
+            shards_on(&cluster, new).contains(&1) && !shards_on(&cluster, lost).contains(&1)
+        });
+        until(WITHIN, "all three are compared", || {
+            cluster
+                .dfs(&["fsck"])
+                .stdout
+                .matches("another replica")
+                .count()
+                == 3
+        });
+        assert!(has_check(&cluster, "replicas_differ"));
+        assert_eq!(saved_replicas(&cluster, 0), 0);
+    }
+
+    #[test]
+    fn a_shard_whose_replicas_differ_is_not_merged() {
+        let mut cluster = with_file();
+        cluster.dfs(&["shard", "split", "/shard", "--at", "m"]).ok();
+        cluster.dfs(&["mkdir", "/child"]).ok();
+        cluster.dfs(&["shard", "split", "/child"]).ok();
+        cluster.dfs(&["put", "file", "/shard/z"]).ok();
+        cluster.dfs(&["put", "file", "/child/z"]).ok();
+        cluster.dfs(&["fsck"]).ok();
+        for (node, last) in [(1, b'1'), (2, b'2')] {
+            assert_eq!(change_records(&mut cluster, node, CONTENT, last), 3);
+            cluster.run(node);
+        }
+        until(WITHIN, "all differences are found", || {
+            cluster
+                .dfs(&["fsck"])
+                .stdout
+                .matches("another replica")
+                .count()
+                == 9
+        });
+        let range = ["shard", "merge", "/shard", "--at", "m", "--with-entries"];
+        for merge in [&["shard", "merge", "/child"][..], &range] {
+            assert!(cluster.dfs(merge).fails(4).contains("differ"));
+        }
+    }
+
+    fn shards_on(cluster: &Cluster, node: u64) -> Vec<u64> {
+        let status = cluster.status();
+        let shards = status["shards"].as_array().unwrap().iter();
+        let there = shards.filter(|it| it["replicas"].as_array().unwrap().contains(&node.into()));
+        Vec::from_iter(there.map(|it| it["shard"].as_u64().unwrap()))
     }
 
     #[test]
@@ -160,14 +245,17 @@ mod slow {
         cluster.dfs(&["fsck"]).ok();
         assert_ne!(change_records(&mut cluster, 1, "original-0", b'1'), 0);
         cluster.run(1);
+        until(WITHIN, "fsck finds it", || {
+            cluster
+                .dfs(&["fsck"])
+                .stdout
+                .contains("group 0: its records")
+        });
         let is_saved = |cluster: &Cluster| {
             let files = cluster.members[1].files("");
             (files.iter()).any(|it| it.ends_with("set-aside/group-0-diverged"))
         };
-        until(WITHIN, "the replica is saved", || {
-            cluster.dfs(&["fsck"]);
-            is_saved(&cluster)
-        });
+        until(WITHIN, "the replica is saved", || is_saved(&cluster));
         cluster.kill(1);
         cluster.run(1);
         cluster.until_health("green", 2 * WITHIN);

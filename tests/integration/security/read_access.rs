@@ -456,6 +456,7 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
         },
         A::ShardPage(shard),
         A::TransferShard { shard, to: node },
+        A::ResolveShard { shard, keep: node },
         A::MoveShard { shard, to, first },
         A::Recover(RecoveryRequest::Finish),
     ];

@@ -377,6 +377,9 @@ fn administration(request: &AdminRequest) -> Action {
         R::MergeShard(path) => act("shard merge", json!(null)).at(path),
         R::TransferShard { shard, to } => act("shard transfer", json!({"shard": shard, "to": to})),
         // The client repeats the request until the move is complete.
+        R::ResolveShard { shard, keep } => {
+            act("shard resolve", json!({"shard": shard, "keep": keep}))
+        }
         R::MoveShard { first: false, .. } => named("shard move"),
         R::MoveShard { shard, to, .. } => act("shard move", json!({"shard": shard, "to": to})),
         R::Recover(RecoveryRequest::Start { dry_run: true, .. }) => named("recover"),

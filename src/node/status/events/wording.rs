@@ -71,7 +71,7 @@ pub(super) fn cleared(code: &str, subject: &str, lasted_ms: i64) -> StatusChange
         "root_unavailable" => "the root group is available again".into(),
         "few_nodes" => "the cluster has enough nodes".into(),
         "few_replicas" => format!("{name} has all its replicas"),
-        "replicas_differ" => format!("a majority of the replicas of {name} agree again"),
+        "replicas_differ" => format!("the replicas of {name} agree again"),
         "under_replicated" => "repair has finished".into(),
         "misplaced" => "no copies are misplaced any more".into(),
         "rebalancing" => format!("{name} has finished rebalancing"),

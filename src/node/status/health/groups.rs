@@ -5,14 +5,17 @@ use crate::cluster::liveness::group_name;
 use crate::status::health::checks::{Facts, critical, warning};
 use dfs_core::error::nodes_are_down;
 use dfs_core::types::NodeId;
-use dfs_proto::{GroupInfo, GroupLocation, HealthCheck};
+use dfs_proto::{Disagreement, Disagreements, GroupInfo, GroupLocation, HealthCheck};
 use std::collections::BTreeSet;
 
 /// Returns the status of each group, and adds the checks about them.
 pub(super) fn summarize(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) -> Vec<GroupInfo> {
     let down = facts.failed();
     let members: BTreeSet<NodeId> = facts.view.members().map(|info| info.node).collect();
+    let disagreements = Disagreements::of(&facts.view.cluster.extensions);
     let summarize = |location: &GroupLocation| {
+        let disagreement = disagreements.0.get(&location.group);
+        checks.extend(disagreement.map(|it| differing_replicas(location, it)));
         check_service(location, &down, checks);
         check_replicas(location, &members, facts.view.tolerance.voters(), checks);
         GroupInfo {
@@ -29,6 +32,27 @@ pub(super) fn summarize(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) -> Vec
         }
     };
     facts.observed.locations.iter().map(summarize).collect()
+}
+
+fn differing_replicas(location: &GroupLocation, disagreement: &Disagreement) -> HealthCheck {
+    let group = location.group;
+    let nodes = disagreement
+        .voters
+        .iter()
+        .map(|(_, it)| format!("node {it}"));
+    let what = format!(
+        "the replicas of {} on {} differ, and too few agree to rebuild the others",
+        group_name(group, &location.prefix),
+        Vec::from_iter(nodes).join(", ")
+    );
+    let hint = match disagreement.kept {
+        Some(node) => format!("the one on node {node} was chosen; keep all these nodes running"),
+        None => format!(
+            "start those that are down; if all run, see what `dfs fsck` finds, and choose one with \
+             `dfs shard resolve {group} --keep NODE`"
+        ),
+    };
+    critical("replicas_differ", &format!("shard {group}"), what, &hint)
 }
 
 /// Returns a group's name in a message, and as a subject.

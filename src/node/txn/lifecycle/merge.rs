@@ -37,6 +37,7 @@ impl Coordinator {
         let target = path.clone();
         let plan = move |view: &GroupView| merge::plan(view, &target);
         let reattachment = shard.read(ReadLevel::Linearizable, plan).await?;
+        self.cluster.ensure_replicas_agree(reattachment.shard)?;
         let leadership = shard.proposer.leadership();
         let frozen = self
             .freeze(group, user, reattachment, FreezePurpose::Merge)

@@ -68,7 +68,8 @@ impl Coordinator {
         if self.cluster.shard_root(range).as_ref() != Some(dir)
             || self.cluster.shard_names(range).is_none()
         {
-            let error = Error::not_found(format!("no name range has {at}")).at(dir);
+            let error =
+                Error::not_found(format!("the name {at} is in no name range of it")).at(dir);
             return Err(error.hint("`dfs shard ls` lists the ranges"));
         }
         self.merge_range(range, require_empty, user)
@@ -206,6 +207,7 @@ impl Coordinator {
         require_empty: bool,
         user: Uid,
     ) -> Result<()> {
+        self.cluster.ensure_replicas_agree(range)?;
         let plan = move |view: &GroupView| merge_range::plan(view, range, require_empty);
         let reattachment = shard.read(ReadLevel::Linearizable, plan).await?;
         let leadership = shard.proposer.leadership();
