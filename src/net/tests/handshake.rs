@@ -192,7 +192,7 @@ async fn anonymous_peer_is_denied_except_for_joining() {
 async fn another_protocol_is_unavailable() {
     let ca = Ca::new(1);
     let tls = ClientTls::new(&ca.user()).unwrap();
-    for alpn in ["dfs-client/2", "dfs-node/2", "dfs-join/2", "dfs-client/9"] {
+    for alpn in ["dfs-client/2", "dfs-node/2", "dfs-join/2", "dfs-client/99"] {
         let error = connect_error(&ca, alpn.as_bytes(), &tls).await;
         assert_eq!(error.code, Code::Unavailable);
         assert!(error.message.contains("another version"), "{error}");
