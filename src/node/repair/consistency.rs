@@ -137,7 +137,8 @@ impl Repair {
             return Ok((index, verdict));
         };
         let is_diverged = |replica| diverged.iter().any(|(it, _)| *it == replica);
-        // Those that differ from an operator's choice may be a majority.
+        // Those that differ from an operator's choice may be a majority. Every leader takes the first,
+        // so overlapping comparisons stop the same one.
         let is_chosen = (self.cluster.disagreement(group)).is_some_and(|it| it.kept.is_some());
         let stopped = if is_chosen { &diverged[..1] } else { diverged };
         if let Err(error) = self.ensure_quorum_without(&raft, stopped).await {

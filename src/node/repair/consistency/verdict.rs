@@ -41,7 +41,10 @@ pub(super) fn decide(hashes: &[(Voter, Option<u64>)], earlier: Option<&Disagreem
             2 * agreeing.count() > earlier.map_or(hashes.len(), |it| it.voters.len())
         }
     };
-    let Some((_, right)) = known.iter().find(is_right) else {
+    // A choice stops one replica at a time. Only a hash shows that the previous one has been rebuilt,
+    // because a new leader takes it for responsive.
+    let can_stop_one = 2 * (known.len() - 1) > hashes.len();
+    let Some((_, right)) = known.iter().find(is_right).filter(|_| can_stop_one) else {
         return Verdict::NoMajority(known.iter().map(|(voter, _)| *voter).collect());
     };
     let differing = known.iter().filter(|(_, hash)| hash != right);
@@ -108,5 +111,6 @@ mod tests {
         let verdict = |hashes| verdict_after(Some(&earlier), hashes);
         assert_eq!(verdict("aba"), Verdict::Diverged(voters(&[0, 2])));
         assert_eq!(verdict("a-b"), Verdict::NoMajority(voters(&[0, 2])));
+        assert_eq!(verdict("-ba"), Verdict::NoMajority(voters(&[1, 2])));
     }
 }

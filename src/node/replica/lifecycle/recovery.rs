@@ -28,7 +28,7 @@ use std::sync::Arc;
 /// Directory for the snapshots of rule 3, relative to the data directory.
 pub(crate) const SET_ASIDE_DIR: &str = "set-aside";
 
-const DIVERGED: &str = "its records differ from those of a majority";
+const DIVERGED: &str = "its records differ from those of the other replicas";
 
 /// The request to make a local replica the only voter of its group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
