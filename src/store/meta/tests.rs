@@ -337,7 +337,7 @@ fn reading_a_corrupt_record_fails() {
     );
     assert!(view.scan(&[], None, &mut |_, _| Ok(true)).is_err());
     for value in Arc::make_mut(&mut engine.0.lock()).values_mut() {
-        value[0] ^= 1;
+        value.iter_mut().take(1).for_each(|byte| *byte ^= 1);
     }
     assert!(MetaStore::open(engine, FlushOptions::default()).is_err());
 }
@@ -548,8 +548,8 @@ async fn corrupt_raft_snapshot_changes_nothing() {
     );
     assert_eq!(meta.replicas()[0].keyspaces, single_keyspace(1));
     while meta.delete_next_batch(&env, no_tree).await.unwrap() {}
-    // The partial installs are gone; only the replica record, the manifest and one block remain.
-    assert_eq!(engine.0.lock().len(), 3);
+    // The partial installs are gone; only the replica record, the manifest and one listed block remain.
+    assert_eq!(engine.0.lock().len(), 4);
 }
 
 #[tokio::test]
@@ -566,7 +566,7 @@ async fn partly_filled_keyspace_is_removed_after_a_restart() {
     let filled = engine
         .commit_with(&mut |emit| RunWriter::new(&*read, emit)?.ingest(&orphan.clone().into())?);
     filled.unwrap();
-    assert_eq!(engine.0.lock().len(), before.len() + 1, "its block");
+    assert_eq!(engine.0.lock().len(), before.len() + 2, "its listed block");
     let meta = store(engine.clone());
     meta.recover_keyspaces(&env).await.unwrap();
     assert_ne!(

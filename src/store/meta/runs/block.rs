@@ -35,6 +35,19 @@ pub(super) fn table_of(key: &[u8]) -> &[u8] {
     &key[..key.len().min(TABLE_PREFIX_BYTES)]
 }
 
+/// Returns whether the first key of a block is in the table of `key`, and not greater than it. It does not
+/// verify the block, so for a corrupt one the result is arbitrary.
+pub(super) fn starts_by(last_key: &[u8], bytes: &[u8], key: &[u8]) -> bool {
+    let compare = || {
+        let field = |at| bytes.get(at..at + 2).map(number);
+        let suffixes_at = HEADER_BYTES + field(CHECKSUM_BYTES)? * SLOT_BYTES;
+        let prefix = last_key.get(..field(CHECKSUM_BYTES + 2)?)?;
+        let suffix = bytes.get(suffixes_at..suffixes_at + field(HEADER_BYTES)?)?;
+        Some(suffix <= key.strip_prefix(prefix)?)
+    };
+    table_of(last_key) == table_of(key) && compare() == Some(true)
+}
+
 /// A block whose keys are verified.
 pub(super) struct Block<'a> {
     last_key: Cow<'a, [u8]>,

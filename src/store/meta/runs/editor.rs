@@ -4,8 +4,8 @@ use crate::meta::runs::block::{Block, BlockBuilder, table_of};
 use crate::meta::runs::manifest::Run;
 use crate::meta::runs::read::{successor, with_next_block};
 use dfs_core::error::Result;
+use dfs_env::KvRead;
 use dfs_env::kv::Emit;
-use dfs_env::{KvOp, KvRead};
 
 /// Takes changes in ascending key order. Consecutive blocks that change are packed together again.
 ///
@@ -69,10 +69,7 @@ impl<'a> RunEditor<'a> {
             let found = block.search(key);
             if value.is_some() || found.is_ok() {
                 if next.is_none() {
-                    emit(
-                        self.run
-                            .delete_block(block.last_key(), block.stored_bytes()),
-                    )?;
+                    self.delete_block(block, emit)?;
                 }
                 let (Ok(at) | Err(at)) = found;
                 self.copy(block, next.unwrap_or(0)..at, emit)?;
@@ -96,9 +93,8 @@ impl<'a> RunEditor<'a> {
         Ok(())
     }
 
-    /// Deletes a block, without regard to its content.
-    pub fn delete_block(&mut self, last_key: &[u8], bytes: usize) -> KvOp {
-        self.run.delete_block(last_key, bytes)
+    pub fn delete_block(&mut self, block: &Block<'_>, emit: &mut Emit<'_>) -> Result<()> {
+        (self.run).delete_block(block.last_key(), block.stored_bytes(), emit)
     }
 
     /// Writes the records that were appended since the last block.
@@ -106,9 +102,8 @@ impl<'a> RunEditor<'a> {
         let Some((last_key, block)) = self.builder.finish() else {
             return Ok(());
         };
-        self.run.bytes += block.len() as u64;
         self.written_bytes += block.len();
-        emit(KvOp::Put(self.run.key(&last_key).into(), block))
+        self.run.put_block(&last_key, block, emit)
     }
 
     /// Writes what is left. Must be called after the last change.

@@ -4,10 +4,13 @@ use crate::meta::node_rows;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::Result;
+use dfs_env::kv::Emit;
 use dfs_env::{KvOp, KvRead};
 use serde::{Deserialize, Serialize};
 
 const MANIFEST_KEY: [u8; 1] = [6];
+/// Added to a run's id in the keys of its block list, which thus has other pages than the blocks.
+const BLOCK_LIST_BIT: u32 = 1 << 31;
 
 /// A flush adds its records to the newest run while that has at most this many bytes.
 const SMALL_RUN_BYTES: u64 = 64 << 10;
@@ -60,10 +63,31 @@ impl Run {
         [&self.id.to_be_bytes()[..], key].concat()
     }
 
-    /// Returns the operation that deletes a block of this size.
-    pub fn delete_block(&mut self, last_key: &[u8], bytes: usize) -> KvOp {
+    /// Returns the engine key of a position in this run's block list.
+    pub fn list_key(&self, key: &[u8]) -> Vec<u8> {
+        [&self.list_prefix()[..], key].concat()
+    }
+
+    pub fn list_prefix(&self) -> [u8; 4] {
+        (self.id | BLOCK_LIST_BIT).to_be_bytes()
+    }
+
+    pub fn put_block(&mut self, last_key: &[u8], block: Bytes, emit: &mut Emit<'_>) -> Result<()> {
+        self.bytes += block.len() as u64;
+        emit(KvOp::Put(self.key(last_key).into(), block))?;
+        emit(KvOp::Put(self.list_key(last_key).into(), Bytes::new()))
+    }
+
+    /// Deletes a block of this size, without regard to its content.
+    pub fn delete_block(
+        &mut self,
+        last_key: &[u8],
+        bytes: usize,
+        emit: &mut Emit<'_>,
+    ) -> Result<()> {
         self.bytes = self.bytes.saturating_sub(bytes as u64);
-        KvOp::Delete(self.key(last_key).into())
+        emit(KvOp::Delete(self.key(last_key).into()))?;
+        emit(KvOp::Delete(self.list_key(last_key).into()))
     }
 }
 
@@ -84,15 +108,13 @@ impl Manifest {
         node_rows::put(&MANIFEST_KEY, &codec::encode(self))
     }
 
-    /// Adds an empty run as the newest.
-    pub(super) fn add_run(&mut self) {
+    /// Returns empty runs with all ids that are not in use.
+    pub(super) fn unused_runs(&self) -> impl Iterator<Item = Run> {
         let is_unused = |id: &u32| self.runs.iter().all(|run| run.id != *id);
-        let id = (1..).find(is_unused).expect("there are few runs");
-        let run = Run {
+        (1..BLOCK_LIST_BIT).filter(is_unused).map(|id| Run {
             id,
             ..Run::default()
-        };
-        self.runs.insert(0, run);
+        })
     }
 
     /// Returns the position of the run to merge into the next. Small runs come first, so that a long

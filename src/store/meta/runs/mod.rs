@@ -10,6 +10,9 @@
 //! engine value:  a block (see `block`)
 //! ```
 //!
+//! No checksum covers the engine's own pages, so it may lose a block without an error. A run's
+//! **block list** therefore has a second, empty row for each block, whose key has the top bit set.
+//!
 //! - `manifest`: the list of runs, and which to merge next. `block`: the format of a block.
 //! - `read`: lookups and scans over all runs. `write`: flushes, merges and removals, each through
 //!   `editor`, which rewrites the affected blocks of one run.
@@ -20,8 +23,8 @@
 //!    deleted records, and their space is free at once.
 //! 3. The blocks of a run do not overlap, and none spans two tables or keyspaces.
 //! 4. A corrupt block is never rewritten. Every read that it could affect fails, and only the
-//!    removal of its keyspace deletes it. So it never lets an older value return. A block that the
-//!    engine loses, with a page or a corrupt key, may do that; subtree checksums reveal it.
+//!    removal of its keyspace deletes it. So it never lets an older value return.
+//! 5. A block that is in the block list, but that the engine does not find, is corrupt.
 
 mod block;
 mod editor;

@@ -1,6 +1,6 @@
 //! Lookups and scans over all runs, for read views.
 
-use crate::meta::runs::block::{Block, table_of};
+use crate::meta::runs::block::{Block, starts_by, table_of};
 use crate::meta::runs::manifest::{Manifest, Run};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
@@ -114,6 +114,7 @@ impl<'a> Cursor<'a> {
 }
 
 /// Calls `read` with the last key and the bytes of the first block of a run that ends at `from` or later.
+/// A block that the engine has lost has no bytes, and is thus corrupt (invariant 5).
 ///
 /// # Errors
 /// `corrupt` if the engine's keys are out of order, so that no caller loops for ever.
@@ -126,17 +127,44 @@ pub(super) fn with_next_block<T>(
     let prefix = run.id.to_be_bytes();
     let mut start = SmallVec::<[u8; 96]>::from_slice(&prefix);
     start.extend_from_slice(from);
+    let mut visit = |stored: Option<(&[u8], &[u8])>| {
+        // A lost block can have held `from` only if that lies between two others.
+        let is_inside = stored.is_some_and(|(last_key, bytes)| starts_by(last_key, bytes, from));
+        let before = stored.map(|(last_key, _)| last_key);
+        if !is_inside && let Some(lost) = first_listed(engine, run, from, before)? {
+            return Ok(Some(read(&lost, &[])));
+        }
+        Ok(stored.map(|(last_key, bytes)| read(last_key, bytes)))
+    };
     let mut found = None;
     engine.scan(&start, None, &mut |key, bytes| {
-        found = if *key < start[..] {
-            Some(Err(corrupt_block(from)))
+        found = Some(if *key < start[..] {
+            Err(corrupt_block(from))
         } else {
-            let last_key = key.strip_prefix(&prefix);
-            last_key.map(|last_key| Ok(read(last_key, bytes)))
-        };
+            visit(key.strip_prefix(&prefix).map(|last_key| (last_key, bytes)))
+        });
         false
     })?;
-    found.transpose()
+    found.unwrap_or_else(|| visit(None))
+}
+
+/// Returns the first key in a run's block list from `from` on, unless it is `before` or later.
+fn first_listed(
+    engine: &dyn KvRead,
+    run: &Run,
+    from: &[u8],
+    before: Option<&[u8]>,
+) -> Result<Option<Vec<u8>>> {
+    let prefix = run.list_prefix();
+    let mut start = SmallVec::<[u8; 96]>::from_slice(&prefix);
+    start.extend_from_slice(from);
+    let is_in_range = |key: &&[u8]| *key >= from && before.is_none_or(|before| *key < before);
+    let mut found = None;
+    engine.scan(&start, None, &mut |key, _| {
+        found = (key.strip_prefix(&prefix).filter(is_in_range)).map(<[u8]>::to_vec);
+        false
+    })?;
+    Ok(found)
 }
 
 /// Returns the smallest key that is greater than this one.
@@ -148,7 +176,7 @@ fn parse<'a>(last_key: &'a [u8], bytes: &'a [u8]) -> Result<Block<'a>> {
     Block::parse(last_key, bytes).ok_or_else(|| corrupt_block(last_key))
 }
 
-fn corrupt_block(key: &[u8]) -> Error {
+pub(super) fn corrupt_block(key: &[u8]) -> Error {
     let shown: String = key.iter().take(64).map(|b| format!("{b:02x}")).collect();
     Error::corrupt(format!(
         "the block of metadata records at {shown} is corrupt"

@@ -1,6 +1,6 @@
 //! Tests the sorted runs against an ordered map, and their size in LMDB.
 
-use crate::meta::runs::block::{Block, BlockBuilder};
+use crate::meta::runs::block::{Block, BlockBuilder, starts_by};
 use crate::meta::runs::{Manifest, MergeBacklog, RunReader, RunWriter};
 use crate::meta::tests::{Map, MapEngine};
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use dfs_env::{KvEngine, KvRead};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 type Record = (Vec<u8>, Vec<u8>);
@@ -72,6 +73,11 @@ enum Step {
     },
     /// Flips a bit among the keys of a block.
     Corrupt(usize),
+    /// Removes consecutive blocks from the engine, as the loss of a page does.
+    Lose {
+        first: usize,
+        count: usize,
+    },
 }
 
 fn any_key() -> impl Strategy<Value = Vec<u8>> {
@@ -90,6 +96,7 @@ fn step(corruptions: u32) -> impl Strategy<Value = Step> {
         12 => (1usize..100_000).prop_map(|step_bytes| Step::Merge { step_bytes }),
         1 => (1u8..3, 0u32..900).prop_map(|(keyspace, records)| Step::Replace { keyspace, records }),
         corruptions => any::<usize>().prop_map(Step::Corrupt),
+        corruptions => (any::<usize>(), 1usize..4).prop_map(|(first, count)| Step::Lose { first, count }),
     ]
 }
 
@@ -128,14 +135,27 @@ fn run_step(engine: &MapEngine, model: &mut Map, number: u8, step: Step) {
         }
         Step::Corrupt(choice) => {
             let mut map = engine.0.lock();
-            let blocks = Arc::make_mut(&mut map).range_mut(vec![0, 0, 0, 1]..);
+            let blocks = Arc::make_mut(&mut map).range_mut(all_blocks());
             let mut blocks = Vec::from_iter(blocks.map(|(_, block)| block));
             if let Some(at) = choice.checked_rem(blocks.len()) {
                 // An addition, because a second flip could undo the first.
                 blocks[at][choice % 18] = blocks[at][choice % 18].wrapping_add(1);
             }
         }
+        Step::Lose { first, count } => {
+            let mut map = engine.0.lock();
+            let keys = Vec::from_iter(map.range(all_blocks()).map(|(key, _)| key.clone()));
+            let first = first.checked_rem(keys.len()).unwrap_or(0);
+            for key in keys.iter().skip(first).take(count) {
+                Arc::make_mut(&mut map).remove(key);
+            }
+        }
     }
+}
+
+/// Returns the engine keys between the node's own rows and the block lists.
+fn all_blocks() -> Range<Vec<u8>> {
+    vec![0, 0, 0, 1]..vec![0x80]
 }
 
 /// Checks that reads agree with the model, unless they fail. Returns whether any has failed.
@@ -184,7 +204,7 @@ proptest! {
     }
 
     #[test]
-    fn a_corrupt_block_fails_reads_but_never_returns_an_old_value(
+    fn a_corrupt_or_lost_block_fails_reads_but_never_returns_an_old_value(
         steps in vec(step(2), 1..40),
         bounds in vec(any_key(), 30),
     ) {
@@ -205,6 +225,47 @@ proptest! {
     #[test]
     fn arbitrary_bytes_are_no_block(last_key: Vec<u8>, bytes: Vec<u8>) {
         prop_assert!(Block::parse(&last_key, &bytes).is_none());
+        starts_by(&last_key, &bytes, &last_key);
+    }
+}
+
+#[test]
+fn a_flipped_bit_in_a_key_of_lmdb_fails_reads_but_never_returns_an_old_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = LmdbEngine::open(dir.path(), 1 << 30).unwrap();
+    let keys = Vec::from_iter((1_000..1_200).map(|n| key(1, 2, n)));
+    for age in [b'o', b'n'] {
+        let record = |key: &Vec<u8>| (key.clone(), Some(vec![age; 500]));
+        write(&engine, &keys.iter().map(record).collect());
+    }
+    assert_eq!(run_count(&engine), 2);
+    let mut blocks = Vec::new();
+    let newer = engine.begin_read().unwrap();
+    let listed = newer.scan(&[0, 0, 0, 2], Some(&[0x80]), &mut |key, _| {
+        blocks.push(key.to_vec());
+        true
+    });
+    listed.unwrap();
+    drop((newer, engine));
+
+    let file = dir.path().join("data.mdb");
+    let intact = std::fs::read(&file).unwrap();
+    let block = &blocks[blocks.len() / 2];
+    let places = Vec::from_iter((0..intact.len()).filter(|at| intact[*at..].starts_with(block)));
+    for bit in 0..block.len() * 8 {
+        let mut flipped = intact.clone();
+        for at in &places {
+            flipped[at + bit / 8] ^= 1 << (bit % 8);
+        }
+        std::fs::write(&file, flipped).unwrap();
+        let engine = LmdbEngine::open(dir.path(), 1 << 30).unwrap();
+        let reader = reader(&engine);
+        let found = Vec::from_iter(keys.iter().filter_map(|key| reader.get(key).ok()));
+        assert!(found.len() < keys.len(), "bit {bit} is noticed");
+        let is_new = |value: &Option<Bytes>| value.as_ref().is_some_and(|it| it[0] == b'n');
+        assert!(found.iter().all(is_new), "bit {bit}");
+        write(&engine, &[(keys[0].clone(), Some(vec![b'x']))].into());
+        assert_eq!(self::reader(&engine).get(&keys[0]).unwrap().unwrap(), "x");
     }
 }
 

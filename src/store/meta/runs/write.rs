@@ -4,7 +4,7 @@
 use crate::meta::runs::block::Block;
 use crate::meta::runs::editor::RunEditor;
 use crate::meta::runs::manifest::{Manifest, MergeBacklog, Run};
-use crate::meta::runs::read::{successor, with_next_block};
+use crate::meta::runs::read::{corrupt_block, successor, with_next_block};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_env::KvRead;
@@ -43,9 +43,12 @@ impl<'a, 'e> RunWriter<'a, 'e> {
     }
 
     /// Writes changes, which come in key order, into the newest run or a new one.
+    ///
+    /// # Errors
+    /// `corrupt` if the engine does not find a block of that run by the key of a change.
     pub fn write<'c>(mut self, changes: impl Iterator<Item = Change<'c>>) -> Result<MergeBacklog> {
         if !self.can_extend_newest()? {
-            self.manifest.add_run();
+            self.add_run()?;
         }
         let runs = self.manifest.runs.iter_mut();
         let mut editors = Vec::from_iter(runs.map(|run| RunEditor::new(self.engine, run)));
@@ -53,7 +56,9 @@ impl<'a, 'e> RunWriter<'a, 'e> {
             // A deletion skips a corrupt block, which fails all reads of the key anyway.
             let affected = if value.is_some() { 1 } else { editors.len() };
             for editor in &mut editors[..affected] {
-                editor.apply(key, value, self.emit)?;
+                if !editor.apply(key, value, self.emit)? && value.is_some() {
+                    return Err(corrupt_block(key));
+                }
             }
         }
         for editor in editors {
@@ -69,7 +74,7 @@ impl<'a, 'e> RunWriter<'a, 'e> {
     /// `corrupt` as the inner error if an earlier block of the keyspace is.
     pub fn ingest(mut self, records: &BTreeMap<Bytes, Bytes>) -> Result<Result<()>> {
         if self.manifest.runs.is_empty() {
-            self.manifest.add_run();
+            self.add_run()?;
         }
         let oldest = self.manifest.runs.last_mut().expect("there is one");
         let mut editor = RunEditor::new(self.engine, oldest);
@@ -142,15 +147,30 @@ impl<'a, 'e> RunWriter<'a, 'e> {
                 }
             }
         }
-        let removed = if intact.is_empty() {
-            Vec::from_iter(corrupt)
-        } else {
-            intact
-        };
+        let mut removed = intact;
+        if removed.is_empty()
+            && let Some(block) = corrupt
+        {
+            ensure_deletable(self.engine, &self.manifest.runs[block.0], &block.1)?;
+            removed.push(block);
+        }
         for (at, last_key, bytes) in &removed {
-            (self.emit)(self.manifest.runs[*at].delete_block(last_key, *bytes))?;
+            self.manifest.runs[*at].delete_block(last_key, *bytes, self.emit)?;
         }
         self.finish().map(|_| !removed.is_empty())
+    }
+
+    /// Adds an empty run as the newest. A corrupt key may have put a block under an unused id.
+    fn add_run(&mut self) -> Result<()> {
+        let if_empty = |run: Run| {
+            let first = with_next_block(self.engine, &run, &[], |_, _| ());
+            first.map(|it| it.is_none().then_some(run)).transpose()
+        };
+        let run = self.manifest.unused_runs().find_map(if_empty);
+        self.manifest
+            .runs
+            .insert(0, run.expect("there are few runs")?);
+        Ok(())
     }
 
     fn can_extend_newest(&self) -> Result<bool> {
@@ -173,7 +193,7 @@ fn move_block(
     target: &mut RunEditor<'_>,
     emit: &mut Emit<'_>,
 ) -> Result<()> {
-    emit(source.delete_block(block.last_key(), block.stored_bytes()))?;
+    source.delete_block(block, emit)?;
     let mut key = Vec::new();
     for at in 0..block.len() {
         block.read_key(at, &mut key);
@@ -185,13 +205,25 @@ fn move_block(
 }
 
 fn is_intact(engine: &dyn KvRead, run: &Run) -> Result<bool> {
-    let start = run.key(&[]);
-    let mut is_intact = true;
-    engine.scan(&start, None, &mut |key, bytes| {
-        key.strip_prefix(&start[..]).is_some_and(|last_key| {
-            is_intact = Block::parse(last_key, bytes).is_some();
-            is_intact
-        })
-    })?;
-    Ok(is_intact)
+    let check =
+        |last_key: &[u8], bytes: &[u8]| Block::parse(last_key, bytes).map(|_| successor(last_key));
+    let mut from = Vec::new();
+    loop {
+        match with_next_block(engine, run, &from, check)? {
+            Some(Some(next)) => from = next,
+            Some(None) => return Ok(false),
+            None => return Ok(true),
+        }
+    }
+}
+
+/// Fails for a key that is so far out of order that a scan finds it, but a deletion would not. Its
+/// removal would never end.
+fn ensure_deletable(engine: &dyn KvRead, run: &Run, last_key: &[u8]) -> Result<()> {
+    for key in [run.key(last_key), run.list_key(last_key)] {
+        if engine.get(&key)?.is_some() {
+            return Ok(());
+        }
+    }
+    Err(corrupt_block(last_key))
 }
