@@ -132,9 +132,9 @@ fn corrupt_all_records(cluster: &mut SimCluster, node: usize) {
     let engine = open_engine(cluster, node);
     let mut keys = Vec::new();
     let view = engine.begin_read().unwrap();
-    let mut visit = |key: &[u8], _: &[u8]| {
-        // Skip the node's own records, which list its replicas.
-        keys.extend((key[..4] != [0; 4]).then(|| key.to_vec()));
+    let mut visit = |key: &[u8], value: &[u8]| {
+        // Skip the node's own records, which list its replicas, and the empty rows of the block lists.
+        keys.extend((key[..4] != [0; 4] && !value.is_empty()).then(|| key.to_vec()));
         true
     };
     view.scan(&[], None, &mut visit).unwrap();
@@ -201,13 +201,25 @@ fn a_corrupt_replica_accepts_no_entries_on_a_full_disk() {
 }
 
 #[test]
-fn a_replica_that_lost_records_is_replaced() {
+fn a_replica_that_lost_a_block_is_replaced() {
+    lose_rows_and_scrub(|block| vec![block]);
+}
+
+/// Only the subtree checksums reveal this.
+#[test]
+fn a_replica_that_lost_a_block_with_its_row_in_the_block_list_is_replaced() {
+    lose_rows_and_scrub(|block| vec![[&[block[0] | 0x80], &block[1..]].concat(), block]);
+}
+
+/// `rows` returns the keys to delete for the key of a block.
+fn lose_rows_and_scrub(rows: fn(Vec<u8>) -> Vec<Vec<u8>>) {
     let mut cluster = flushed_cluster(7);
     let before = replicas(&cluster);
     let lossy = open_engine(&mut cluster, 1);
-    let lost = find_records(&lossy, 4).into_iter();
-    let lost = lost.map(|(key, _)| KvOp::Delete(key.into()));
-    lossy.commit(lost.collect()).unwrap();
+    let blocks = find_records(&lossy, 4).into_iter();
+    let lost = blocks.flat_map(|(key, _)| rows(key));
+    let deletions = lost.map(|key| KvOp::Delete(key.into()));
+    lossy.commit(deletions.collect()).unwrap();
     run_client(&mut cluster, |connector| async move {
         let client = connector.connect().await;
         let request = admin::Scrub { now: true };
