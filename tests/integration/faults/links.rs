@@ -103,6 +103,8 @@ fn reads_prefer_a_near_copy() {
 
 mod slow {
     use super::*;
+    use crate::support::until;
+    use serde_json::Value;
 
     #[test]
     fn a_new_node_gets_its_replicas_and_chunks_over_a_slow_link() {
@@ -110,6 +112,12 @@ mod slow {
         let mut cluster = Cluster::empty(&[]);
         cluster.join_behind(&link);
         cluster.join_behind(&link);
+        // A learner could still be fetching the files when the link slows down.
+        until(Duration::from_secs(60), "both nodes are voters", || {
+            let has_two = |shard: &Value| shard["replicas"].as_array().unwrap().len() == 2;
+            let status = cluster.status();
+            status["shards"].as_array().unwrap().iter().all(has_two)
+        });
         cluster.write("tree/large", &bytes(0, 4 * MIB));
         for number in 1..=640 {
             cluster.write(&format!("tree/{number}"), &bytes(number, 16 << 10));
