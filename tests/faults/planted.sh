@@ -107,6 +107,7 @@ if [ "$mode" = check ]; then
         detector=$(detector "$name")
         git grep --quiet --untracked -E "(fn|def) ${detector##*::}\(" -- src tests ||
             fail "$name names a test that does not exist: $detector"
+        grep -Fq "planted(\"$name\")" "$planted/$name.patch" || fail "$name does not ask the switch"
     done
     # Naming a test gives the dependencies the features that they have for clippy.
     (cd "$tree" && cargo_ci check --quiet --workspace --test tidy)
