@@ -26,7 +26,7 @@
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.
 //! `read` queries a state, and `bootstrap` builds the first one. `apply` runs each entry on a
-//! `batch`, through `nodes`, `tokens`, `users`, `keys`, `epochs`, `shards`, `events`, `settings`,
+//! `batch`, through `nodes`, `accounts/`, `epochs`, `shards`, `events`, `settings`,
 //! `redundancies`, `rotation` or `recovery`. `staged` lets several entries share one read view.
 //!
 //! # Time
@@ -58,6 +58,7 @@
 //! 10. A step of a CA rotation starts only after every node has stored the previous one.
 //! 11. A node is admitted as the successor only of a removed node, which has one successor at a time.
 
+mod accounts;
 mod apply;
 mod batch;
 mod bootstrap;
@@ -67,7 +68,6 @@ mod events;
 #[cfg(test)]
 mod golden;
 mod invariants;
-mod keys;
 mod limits;
 mod nodes;
 mod read;
@@ -80,8 +80,6 @@ mod shards;
 mod staged;
 #[cfg(test)]
 mod tests;
-mod tokens;
-mod users;
 
 pub use apply::apply;
 pub use bootstrap::{bootstrap, bootstrap_for_recovery};
