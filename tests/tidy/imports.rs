@@ -10,7 +10,7 @@ const LAYERS: &[&[&str]] = &[
     &["access"],
     &["env", "proto", "ring"],
     &["store", "net", "identity"],
-    &["raft", "shard", "root"],
+    &["raft", "shard", "root", "web"],
     &["client", "node"],
     &["json", "gateway-server", "backup"],
     &["gateway-s3", "gateway-http", "gateway-fuse"],

@@ -1,12 +1,12 @@
 //! Signed reads of a bucket, for imports. `object_store` supplies the settings, the credentials and
 //! the signature. Its own requests cannot be used, because it normalises or rejects unusual keys.
 
-use crate::storage::connector::Connector;
 use crate::storage::http::HttpTransport;
 use crate::storage::s3::{configure, element, invalid, rejected, unanswered};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_env::Env;
+use dfs_web::Connector;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use object_store::aws::{AmazonS3ConfigKey, AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpErrorKind, HttpRequestBody};

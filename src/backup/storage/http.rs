@@ -1,8 +1,8 @@
 //! The HTTP client for all requests to S3.
 
-use crate::storage::connector::{Connector, STALL_TIMEOUT};
 use async_trait::async_trait;
 use bytes::Bytes;
+use dfs_web::{Connector, STALL_TIMEOUT};
 use http::Response;
 use http_body::Body as _;
 use http_body_util::BodyExt;

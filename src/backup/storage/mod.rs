@@ -3,11 +3,10 @@
 //! - `local`: in a directory.
 //! - `s3`: below a prefix of a bucket.
 //! - `bucket`: signed requests with the same settings, for imports.
-//! - `http`, `connector`: the HTTP client for S3, and its connections.
+//! - `http`: the HTTP client for S3.
 //! - `traits`: [`Storage`], which both implement.
 
 mod bucket;
-mod connector;
 mod http;
 mod local;
 mod s3;

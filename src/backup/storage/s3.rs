@@ -1,12 +1,12 @@
 //! A repository below a prefix of an S3 bucket. It needs only GET, PUT, DELETE and ListObjectsV2.
 
-use crate::storage::connector::Connector;
 use crate::storage::http::HttpTransport;
 use crate::storage::traits::Storage;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_env::Env;
+use dfs_web::Connector;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{ListResult, ObjectStore, ObjectStoreExt, RetryConfig, RetryError};

@@ -1,4 +1,4 @@
-//! Opens the connections to an S3 server, with the resolver and the crypto provider that the rest of
+//! Opens the connections to HTTP servers, with the resolver and the crypto provider that the rest of
 //! dfs uses.
 
 use dfs_core::error::{Error, Result};
