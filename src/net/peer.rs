@@ -7,11 +7,11 @@ use rustls_pki_types::CertificateDer;
 use std::fmt;
 
 /// The protocol of client operations. Nodes and users may use it.
-pub const ALPN_CLIENT: &[u8] = b"dfs-client/9";
+pub const ALPN_CLIENT: &[u8] = b"dfs-client/10";
 /// The protocol between nodes. Only nodes may use it.
-pub const ALPN_NODE: &[u8] = b"dfs-node/9";
+pub const ALPN_NODE: &[u8] = b"dfs-node/10";
 /// The protocol for getting a certificate. A peer without a certificate may use it.
-pub const ALPN_JOIN: &[u8] = b"dfs-join/9";
+pub const ALPN_JOIN: &[u8] = b"dfs-join/10";
 
 /// The other end of a connection, as identified by its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum Peer {
         /// Certificate serial number, which revocations refer to.
         serial: u64,
     },
-    /// A joiner without a certificate (`dfs-join/9` only).
+    /// A joiner without a certificate (`dfs-join/10` only).
     Anonymous,
 }
 
