@@ -115,6 +115,16 @@ need_e2e_tools() {
 
 want_browser() { want "${CHROMIUM:-chromium}" chromium; }
 
+install_npm() { npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$prefix" "$@"; }
+
+# An OpenID Connect provider, for the tests of signing in.
+need_oidc_provider() {
+    need node nodejs
+    need npm npm
+    install_once oidc-provider install_npm oidc-provider@9.16.1
+    export OIDC_MODULES=$prefix/node_modules
+}
+
 # Unpacks the Debian package, because installing it would also start a server.
 install_prometheus() {
     [ "$EUID" != 0 ] || apt-get update -qq

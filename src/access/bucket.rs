@@ -120,10 +120,15 @@ impl Bucket {
 
     /// Splits an absolute path in the bucket into the bucket's own and the key, which may be empty.
     pub fn split<'p>(&self, path: &'p str) -> (&'p str, &'p str) {
-        match path.match_indices('/').nth(self.depth) {
-            Some((at, _)) => (&path[..at], &path[at + 1..]),
-            None => (path, ""),
-        }
+        split_at_depth(path, self.depth)
+    }
+}
+
+/// Like [`Bucket::split`], for a bucket whose path has this many components.
+pub(crate) fn split_at_depth(path: &str, depth: usize) -> (&str, &str) {
+    match path.match_indices('/').nth(depth) {
+        Some((at, _)) => (&path[..at], &path[at + 1..]),
+        None => (path, ""),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Pure: the one access decision. The first of these rules that applies gives the verdict:
 //!
-//! 1. The scope of the credential, a ceiling or a public access block denies.
+//! 1. The scope of the credential, the policy of a session, a ceiling or a public access block denies.
 //! 2. A Deny of a bucket policy denies, also for owners and administrators.
 //! 3. The caller's own rights allow: ownership, mode bits or an ACL.
 //! 4. An Allow or an S3 ACL allows, as far as the rights of its author reach.
@@ -17,7 +17,7 @@ use crate::policy::{Allows, Effect};
 use crate::principal::{Principal, Role, User};
 use crate::rights::{Check, Rights};
 use crate::scope::is_at_or_below;
-use crate::statements::PolicyQuery;
+use crate::statements::{Holder, PolicyQuery, session_allows};
 use crate::target::{Subject, Target};
 use crate::verdict::{Rule, Verdict};
 use dfs_core::error::AccessReason;
@@ -55,6 +55,11 @@ struct Decision<'a> {
 impl Decision<'_> {
     fn run(&self, steps: &mut u64) -> Check {
         self.ensure_in_scope()?;
+        if let Some(session) = self.principal.session_policy()
+            && !session_allows(session, self.principal, self.action, self.target, steps)
+        {
+            return Err(Verdict::deny(Rule::Scope, AccessReason::SessionPolicy));
+        }
         if self.principal.role == Role::Lifecycle {
             return self.by_lifecycle_rules();
         }
@@ -191,7 +196,7 @@ impl Decision<'_> {
             let query = PolicyQuery {
                 principal: self.principal,
                 target: self.target,
-                bucket,
+                holder: Holder::Bucket(bucket),
                 policy,
                 allows,
                 steps,

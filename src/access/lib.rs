@@ -54,6 +54,7 @@ pub use documents::{
 pub use history::{HeldByAdmin, Superseded, mode_within};
 pub use moves::MoveEnd;
 pub use permissions::{Permissions, READ, SEARCH, SET_GID, STICKY, WRITE};
+pub use policy::SessionPolicy;
 pub use principal::{Facts, HeaderFact, LocalUser, Principal, Role, User};
 pub use scope::{KeyActions, Scope};
 pub use settings::{DirSettings, PolicyFields, SettingsStart, has_own_permissions};

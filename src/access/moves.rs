@@ -11,7 +11,7 @@ use crate::documents::{CannedAcl, DocumentKind};
 use crate::permissions::{Permissions, SEARCH, WRITE};
 use crate::policy::{Effect, Fact, KeyMove, Values};
 use crate::principal::{Principal, Role, User};
-use crate::statements::PolicyQuery;
+use crate::statements::{Holder, PolicyQuery};
 use crate::target::{Ancestors, Details, Subject, Target};
 use crate::verdict::Rule;
 use dfs_core::types::PolicyAction;
@@ -241,7 +241,7 @@ impl MoveEnd<'_> {
         let query = PolicyQuery {
             principal: self.principal,
             target: source,
-            bucket,
+            holder: Holder::Bucket(bucket),
             policy,
             allows: bucket.allows(source.ceilings()),
             steps: &mut self.steps,

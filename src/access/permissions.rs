@@ -35,7 +35,7 @@ impl Permissions {
     }
 
     /// Returns the rights that all users but the owner have.
-    pub(crate) fn rights_of_all(&self) -> u16 {
+    pub fn rights_of_all(&self) -> u16 {
         let entries = self.acl.iter().flat_map(Acl::entries);
         entries.fold(self.mode & self.mode >> 3 & 0o7, |all, entry| {
             all & entry.rights

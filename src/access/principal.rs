@@ -1,6 +1,7 @@
 //! Pure: who makes a request. The serving node states it, and the log of a shard records it, so that
 //! all replicas reach the same verdict.
 
+use crate::policy::SessionPolicy;
 use crate::scope::Scope;
 use dfs_core::types::{Gid, PolicyAction, Uid, WallTime};
 use serde::{Deserialize, Serialize};
@@ -82,6 +83,11 @@ impl Principal {
             Role::SharedMount(local) => local.user.uid,
             Role::User | Role::Anonymous | Role::Node => self.user.uid,
         }
+    }
+
+    /// Returns the policy of the caller's session, if it has one.
+    pub fn session_policy(&self) -> Option<&SessionPolicy> {
+        self.scope.as_ref()?.policy.as_ref()
     }
 
     /// Returns the user whose rights count, with that user's name; `None` without a signature.

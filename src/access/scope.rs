@@ -1,5 +1,6 @@
 //! Pure: how a credential restricts the rights of its user.
 
+use crate::policy::SessionPolicy;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, KeyAction};
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,8 @@ pub struct Scope {
     /// The credential works only at and below this path.
     pub prefix: DfsPath,
     pub actions: KeyActions,
+    /// Must allow each action too; `None`: the credential is no session, or one without a policy.
+    pub policy: Option<SessionPolicy>,
 }
 
 impl Scope {

@@ -1,21 +1,71 @@
-//! Pure: translates an action on a path into a request to a bucket's policy. A directory is the key that
+//! Pure: translates an action on a path into a request to the policy of a bucket or a session. A directory is the key that
 //! ends in `/`.
 
 use crate::action::Action;
-use crate::bucket::Bucket;
-use crate::policy::{Actions, Allows, Effect, Fact, NamedUser, Policy, Request, Resource, Values};
+use crate::bucket::{Bucket, split_at_depth};
+use crate::policy::{
+    Actions, Allows, Effect, Fact, NamedUser, Policy, Request, Resource, SessionPolicy, Values,
+};
 use crate::principal::Principal;
+use crate::scope::is_at_or_below;
 use crate::target::{Subject, Target};
 use dfs_core::types::PolicyAction;
 
-/// Asks one bucket's policy about one target.
+/// Asks one policy about one target.
 pub(crate) struct PolicyQuery<'a> {
     pub principal: &'a Principal,
     pub target: &'a Target<'a>,
-    pub bucket: &'a Bucket,
+    pub holder: Holder<'a>,
     pub policy: &'a Policy,
     pub allows: Allows,
     pub steps: &'a mut u64,
+}
+
+/// Whose policy it is.
+#[derive(Clone, Copy)]
+pub(crate) enum Holder<'a> {
+    Bucket(&'a Bucket),
+    /// The buckets that it names have paths of this many components.
+    Session {
+        depth: usize,
+    },
+}
+
+/// Returns whether the policy of a session allows an action. What no policy can name is not allowed,
+/// except to find a bucket and to learn how it stores objects.
+pub(crate) fn session_allows(
+    session: &SessionPolicy,
+    principal: &Principal,
+    action: Action,
+    target: &Target<'_>,
+    steps: &mut u64,
+) -> bool {
+    let directory = session.directory();
+    let depth = directory.depth() + 1;
+    if !is_at_or_below(target.path, directory) || target.details.is_in_snapshot {
+        return false;
+    }
+    let mut query = PolicyQuery {
+        principal,
+        target,
+        holder: Holder::Session { depth },
+        policy: session.policy(),
+        allows: Allows::All,
+        steps,
+    };
+    let is_directory = target.path == directory.as_str();
+    let is_bucket = !is_directory && split_at_depth(target.path, depth).1.is_empty();
+    let mut on_bucket =
+        |named: PolicyAction| query.evaluate(named.into(), Resource::Bucket, target.details.values);
+    let effect = match action {
+        Action::Lookup if is_directory || is_bucket => return true,
+        Action::ReadSettings if target.details.policy_action.is_none() => return true,
+        Action::List if is_directory => on_bucket(PolicyAction::ListAllMyBuckets),
+        _ if is_directory => return false,
+        Action::Create | Action::SetXattrs if is_bucket => on_bucket(PolicyAction::CreateBucket),
+        _ => query.effect_on(action).map_or(Effect::Undecided, |it| it.1),
+    };
+    matches!(effect, Effect::Allow(_))
 }
 
 impl PolicyQuery<'_> {
@@ -27,7 +77,7 @@ impl PolicyQuery<'_> {
             details,
             ..
         } = *self.target;
-        let key = self.bucket.split(path).1;
+        let key = self.split(path).1;
         if action == Action::Lookup {
             return (!key.is_empty()).then(|| (PolicyAction::GetObject, self.lookup(key)));
         }
@@ -50,7 +100,7 @@ impl PolicyQuery<'_> {
         }
         let resource = if !named.is_on_objects() {
             if let Some(prefix) = values.prefix {
-                values.prefix = Some(self.bucket.split(prefix).1);
+                values.prefix = Some(self.split(prefix).1);
             } else if named.is_listing() {
                 values.prefix = Some(key);
                 values.delimiter = Some("/");
@@ -139,8 +189,18 @@ impl PolicyQuery<'_> {
     }
 
     fn is_owner(&self) -> bool {
+        let Holder::Bucket(bucket) = self.holder else {
+            return false;
+        };
         let user = self.principal.acting_user();
-        user.is_some_and(|(user, _)| user.admin || user.uid == self.bucket.owner)
+        user.is_some_and(|(user, _)| user.admin || user.uid == bucket.owner)
+    }
+
+    fn split<'p>(&self, path: &'p str) -> (&'p str, &'p str) {
+        match self.holder {
+            Holder::Bucket(bucket) => bucket.split(path),
+            Holder::Session { depth } => split_at_depth(path, depth),
+        }
     }
 
     fn evaluate(&mut self, actions: Actions, resource: Resource<'_>, values: Values<'_>) -> Effect {
@@ -156,6 +216,13 @@ impl PolicyQuery<'_> {
             facts: &self.principal.facts,
             values,
         };
-        self.policy.evaluate(&request, self.allows, self.steps)
+        let name = match self.holder {
+            Holder::Bucket(_) => None,
+            Holder::Session { depth } => {
+                Some(self.target.path.split('/').nth(depth).unwrap_or_default())
+            }
+        };
+        self.policy
+            .evaluate_in(name, &request, self.allows, self.steps)
     }
 }

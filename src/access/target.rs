@@ -171,6 +171,7 @@ impl Details<'_> {
             self.policy_action,
             Some(
                 P::ListBucket
+                    | P::ListenBucketNotification
                     | P::GetBucketLocation
                     | P::GetBucketVersioning
                     | P::GetBucketObjectLockConfiguration

@@ -4,6 +4,7 @@ use crate::args::globals::Globals;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::watch;
+use crate::webhook;
 use crate::{accounts, admin, attrs, backup, fs, lock, mount, snapshot, tools};
 use clap::{CommandFactory, Parser, Subcommand};
 
@@ -107,6 +108,10 @@ pub enum Verb {
     User(accounts::user::Args),
     Group(accounts::group::Args),
     Key(accounts::key::Args),
+    Identity(accounts::identity::Args),
+    Credentials(accounts::credentials::Args),
+    Sso(accounts::sso::Args),
+    Webhook(webhook::Args),
     Audit(accounts::audit::Args),
     Whoami(accounts::whoami::Args),
     Watch(watch::Args),
@@ -181,6 +186,10 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::User(args) => accounts::user::run(args, cx).await,
         Verb::Group(args) => accounts::group::run(args, cx).await,
         Verb::Key(args) => accounts::key::run(args, cx).await,
+        Verb::Identity(args) => accounts::identity::run(args, cx).await,
+        Verb::Credentials(args) => accounts::credentials::run(args, cx).await,
+        Verb::Sso(args) => accounts::sso::run(args, cx).await,
+        Verb::Webhook(args) => webhook::run(args, cx).await,
         Verb::Audit(args) => accounts::audit::run(args, cx).await,
         Verb::Whoami(args) => accounts::whoami::run(args, cx).await,
         Verb::Watch(args) => watch::run(args, cx).await,

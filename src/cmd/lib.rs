@@ -36,5 +36,6 @@ mod support;
 mod tests;
 mod tools;
 mod watch;
+mod webhook;
 
 pub use process::main;

@@ -95,7 +95,9 @@ pub(crate) fn peer_requests() -> Vec<PeerRequest> {
         proof: [6; 32],
         enrollment: Some(dfs_proto::join_secret::Enrollment {
             request: vec![1, 2],
-            kind: dfs_proto::JoinKind::User,
+            kind: dfs_proto::JoinKind::User {
+                device: "laptop".into(),
+            },
         }),
     };
     vec![

@@ -447,7 +447,9 @@ pub(crate) fn peer_messages() -> Vec<Vec<u8>> {
         token: 5,
         secret: [6; 16],
         request: vec![1, 2],
-        kind: JoinKind::User,
+        kind: JoinKind::User {
+            device: "laptop".into(),
+        },
     };
     let requests = [
         PeerRequest::Handshake(HandshakeRequest::default()),

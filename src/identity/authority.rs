@@ -55,6 +55,24 @@ impl Validity {
             ..Validity::days(now, days)
         }
     }
+
+    /// Returns the period of a certificate that only a provider can renew. It starts a day before its
+    /// lifetime does, which allows for clock skew, and still tells the client when to renew it.
+    pub fn short_lived(expires: WallTime, lifetime_ms: u64) -> Validity {
+        Validity {
+            not_before: WallTime(expires.0.saturating_sub_unsigned(lifetime_ms) - DAY_MS),
+            not_after: expires,
+        }
+    }
+
+    /// Returns the lifetime of a [short-lived](Self::short_lived) certificate; `None` for any other.
+    pub(crate) fn short_lifetime_ms(self) -> Option<i64> {
+        const DAYS_MAX: i64 = 7;
+        let lifetime = self.not_after.0.saturating_sub(self.not_before.0) - DAY_MS;
+        (1..=DAYS_MAX * DAY_MS)
+            .contains(&lifetime)
+            .then_some(lifetime)
+    }
 }
 
 /// Returns whether less than a third of `days` remains until `not_after`. The certificate's start

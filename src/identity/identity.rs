@@ -2,7 +2,7 @@
 //! reads it before connecting. It is written by `node` (for the first administrator), by `dfs
 //! login`, and again when the certificate is renewed.
 
-use crate::authority::{ADMIN_DAYS, expires_soon};
+use crate::authority::{ADMIN_DAYS, Validity, expires_soon};
 use crate::files::{
     CredentialsText, FORMAT, from_text, malformed, parent_of, read_text, to_text, write_private,
 };
@@ -145,9 +145,24 @@ impl Identity {
         Ok(self.credentials.certificate_info()?.not_after)
     }
 
-    /// Returns whether a user certificate is in the last third of its lifetime and due for renewal.
+    /// Returns whether a user certificate is due for renewal: in the last third of its year, or in the
+    /// second half of a short lifetime.
     pub fn expires_soon(&self, now: WallTime) -> Result<bool> {
-        Ok(expires_soon(self.expires()?, now, ADMIN_DAYS))
+        let expires = self.expires()?;
+        Ok(match self.short_lifetime_ms()? {
+            Some(lifetime) => expires.0.saturating_sub(now.0) < lifetime / 2,
+            None => expires_soon(expires, now, ADMIN_DAYS),
+        })
+    }
+
+    /// Returns the lifetime of a certificate that only a provider can renew; `None` for any other.
+    pub fn short_lifetime_ms(&self) -> Result<Option<i64>> {
+        let info = self.credentials.certificate_info()?;
+        let validity = Validity {
+            not_before: info.not_before,
+            not_after: info.not_after,
+        };
+        Ok(validity.short_lifetime_ms())
     }
 }
 

@@ -57,6 +57,7 @@ mod lock;
 mod node_files;
 mod renewal;
 mod request;
+mod session;
 mod token;
 
 pub use access_key::{AccessKeyCipher, access_key_id};
@@ -69,6 +70,7 @@ pub use lock::DirLock;
 pub use node_files::{NodeFiles, NodeMeta, ensure_dir_format, prepare_dir};
 pub use renewal::{IdentityRenewal, ReservedKey};
 pub use request::{KeyRequest, REQUEST_BYTES_MAX, request_key_hash};
+pub use session::{SealedSession, session_body};
 pub use token::{JoinToken, join_secret_hash};
 
 /// Returns a deterministic RNG for tests.

@@ -93,7 +93,8 @@ impl IdentityRenewal {
         if !new.is_same_user(&old)? {
             return Err(Error::corrupt("the certificate belongs to another user"));
         }
-        if new.expires()? < old.expires()? {
+        // An administrator may have shortened the lifetime of a provider's identities.
+        if new.expires()? < old.expires()? && new.short_lifetime_ms()?.is_none() {
             let error = Error::corrupt("the new certificate expires before the old one");
             return Err(error.hint("check the clocks of the nodes"));
         }

@@ -34,6 +34,7 @@ mod listing;
 mod lock;
 pub mod lock_token;
 mod rescue;
+pub mod sign_in;
 mod snapshot;
 mod timestamp;
 mod transfer;

@@ -21,6 +21,12 @@ impl Time {
     }
 }
 
+impl serde::Serialize for Time {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A time outside the years -9999 to 9999 is clamped to that range, which the formatter

@@ -1,7 +1,7 @@
 //! The identity of the other end of a connection, and the application protocols that it may use.
 //! Called by `Endpoint` and `Server` after the TLS handshake.
 
-use dfs_core::types::{CaGeneration, CertificateInfo, NodeId, Subject};
+use dfs_core::types::{CaGeneration, CertificateInfo, NodeId, Subject, WallTime};
 use quinn::crypto::rustls::HandshakeData;
 use rustls_pki_types::CertificateDer;
 use std::fmt;
@@ -27,9 +27,24 @@ pub enum Peer {
         admin: bool,
         /// Certificate serial number, which revocations refer to.
         serial: u64,
+        /// When the certificate expires. A connection may last longer.
+        expires: WallTime,
     },
     /// A joiner without a certificate (`dfs-join/10` only).
     Anonymous,
+}
+
+impl Peer {
+    /// Returns a user who has come without a certificate, and so has the serial number 0.
+    pub fn user(name: &str, admin: bool) -> Peer {
+        Peer::User {
+            name: name.to_owned(),
+            group: name.to_owned(),
+            admin,
+            serial: 0,
+            expires: WallTime(i64::MAX),
+        }
+    }
 }
 
 impl fmt::Display for Peer {
@@ -62,6 +77,7 @@ impl From<CertificateInfo> for Peer {
                 group,
                 admin,
                 serial: info.serial,
+                expires: info.not_after,
             },
         }
     }

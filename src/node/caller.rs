@@ -1,10 +1,11 @@
 //! The user behind a client request, and how errors are presented to that user.
 
-use dfs_access::{Facts, Role, Scope, User};
+use dfs_access::{Facts, Role, Scope, SessionPolicy, User};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{CaGeneration, DfsPath, Gid, Uid, WallTime};
 use dfs_net::Account;
 use dfs_proto::delegation::HolderId;
+use dfs_proto::sign_in::IdentityId;
 use dfs_proto::{AccessKey, RateLimits};
 use dfs_shard::schema::command::Principal;
 use dfs_shard::schema::delegations::Depth;
@@ -40,8 +41,13 @@ pub(crate) struct Caller {
     pub account: Option<Arc<Account>>,
     /// The user's rate limits.
     pub limits: RateLimits,
-    /// The access key that limits this caller; `None`: the caller has a certificate.
+    /// The access key or the session that limits this caller; `None`: the caller has a certificate.
     pub key: Option<Arc<AccessKey>>,
+    pub session_policy: Option<SessionPolicy>,
+    /// The identity of the caller's certificate, or from which the caller's session comes.
+    pub identity: Option<IdentityId>,
+    /// The end of a short-lived certificate or a session. No credential that it creates lasts longer.
+    pub short_lived_until: Option<WallTime>,
     pub cancellation: Cancellation,
     /// The holder whose delegations this read does not recall.
     pub holder: Option<HolderId>,
@@ -103,6 +109,9 @@ impl Caller {
             account: None,
             limits: RateLimits::default(),
             key: None,
+            session_policy: None,
+            identity: None,
+            short_lived_until: None,
             cancellation: Cancellation::default(),
             holder: None,
             issuer: None,
@@ -138,6 +147,7 @@ impl Caller {
         Some(Scope {
             prefix: key.scope.prefix.clone(),
             actions: key.scope.actions,
+            policy: self.session_policy.clone(),
         })
     }
 

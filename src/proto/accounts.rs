@@ -2,6 +2,7 @@
 //! stores in a user's extensions. Append variants, never reorder: the position is the wire format.
 
 use crate::ca::Reissued;
+use crate::sign_in::{IdentityId, IdentityInfo, KeyScope, NewSession, SessionCredentials};
 use bytes::Bytes;
 use dfs_access::KeyActions;
 use dfs_core::types::{CaGeneration, DfsPath, Extension, Gid, SecretKey, Uid, WallTime};
@@ -40,34 +41,8 @@ pub struct AccessKey {
     /// The id of the key that created this one, and with which it is removed; `None`: the creator
     /// had a certificate.
     pub parent: Option<String>,
-}
-
-/// What an access key may do, within the permissions of its user.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyScope {
-    /// The key works only at and below this path.
-    pub prefix: DfsPath,
-    pub actions: KeyActions,
-    /// The key has its user's rights as an administrator.
-    pub admin: bool,
-    /// `None`: never.
-    pub expires: Option<WallTime>,
-}
-
-impl KeyScope {
-    /// Returns whether `other` allows everything that this scope allows, for at least as long.
-    pub fn is_within(&self, other: &KeyScope) -> bool {
-        let ends_in_time = |end| self.expires.is_some_and(|own| own <= end);
-        self.prefix.is_at_or_below(&other.prefix)
-            && self.actions.is_subset(other.actions)
-            && (other.admin || !self.admin)
-            && other.expires.is_none_or(ends_in_time)
-    }
-
-    /// Returns whether the key no longer works at the time `now`.
-    pub fn has_expired(&self, now: WallTime) -> bool {
-        self.expires.is_some_and(|end| end <= now)
-    }
+    /// The identity of its own user that created it, and with which it is removed.
+    pub identity: Option<IdentityId>,
 }
 
 /// A request about users, groups or access keys that any user may send, to any node.
@@ -100,6 +75,18 @@ pub enum AccountRequest {
     /// Adds a key of a backup, without an administrator's rights. Succeeds if its user has it with this
     /// secret. Only for an administrator's certificate.
     RestoreKey(Box<ExportedKey>),
+    /// Lists a user's identities. `None`: the caller's, or for an administrator those of all users.
+    Identities {
+        user: Option<String>,
+    },
+    /// Ends an identity, with its certificates, sessions and keys. Only an administrator may name another
+    /// user, or an identity that is not listed.
+    RevokeIdentity {
+        user: String,
+        id: IdentityId,
+    },
+    /// Issues temporary credentials that stand for the caller's own.
+    CreateSession(NewSession),
 }
 
 impl AccountRequest {
@@ -112,6 +99,8 @@ impl AccountRequest {
                 | Self::ImportKey(_)
                 | Self::ExportKeys
                 | Self::RestoreKey(_)
+                | Self::RevokeIdentity { .. }
+                | Self::CreateSession(_)
         )
     }
 }
@@ -175,6 +164,10 @@ pub enum AccountResponse {
     Reissued(Reissued),
     /// In the order of `Keys`, so a key follows its parent.
     KeysExported(Vec<ExportedKey>),
+    /// Sorted by user, then oldest first.
+    Identities(Vec<IdentityInfo>),
+    IdentityRevoked,
+    Session(Box<SessionCredentials>),
 }
 
 /// The user behind a certificate or an access key.
@@ -191,6 +184,10 @@ pub struct CallerInfo {
     pub limits: RateLimits,
     /// `None`: the caller has a certificate.
     pub key: Option<KeyInfo>,
+    /// `None`: the caller has an access key, or a session that does not come from an identity.
+    pub identity: Option<IdentityId>,
+    /// The caller has a session with a policy.
+    pub has_session_policy: bool,
 }
 
 /// A group of users.

@@ -15,8 +15,10 @@ pub(crate) mod status;
 
 use crate::accounts::{RateLimits, UserChange};
 use crate::ca::{CaRequest, CaStatus};
+use crate::notification::{Webhook, WebhookInfo};
 use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
+use crate::sign_in::{Binding, Provider};
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, Uid};
 use serde::{Deserialize, Serialize};
@@ -135,6 +137,26 @@ pub enum AdminRequest {
         shard: GroupId,
         keep: NodeId,
     },
+    /// Suspends all credentials of a user, or lets them work again.
+    SetUserDisabled {
+        name: String,
+        is_disabled: bool,
+    },
+    /// Reserves a user who has no credential yet for an account of a provider.
+    BindUser {
+        name: String,
+        binding: Binding,
+    },
+    /// Lists the providers, with empty client secrets.
+    Providers,
+    /// Adds a provider, or replaces the one with its name.
+    SetProvider(Box<Provider>),
+    RemoveProvider(String),
+    Webhooks,
+    /// Adds a webhook, or replaces the one with its name.
+    SetWebhook(Box<Webhook>),
+    /// Removes a webhook and all subscriptions to it.
+    RemoveWebhook(String),
 }
 
 /// The key that is derived from a join secret. Its `Debug` shows nothing.
@@ -223,6 +245,8 @@ pub enum AdminResponse {
     /// The groups, and the first one of the next page.
     ShardPage(Vec<GroupInfo>, Option<GroupId>),
     Ca(Box<CaStatus>),
+    Providers(Vec<Provider>),
+    Webhooks(Vec<WebhookInfo>),
 }
 
 /// The responses of all cluster members to one request.
@@ -346,4 +370,7 @@ pub struct UserInfo {
     pub admin: bool,
     pub certificates: u64,
     pub revoked: bool,
+    pub disabled: bool,
+    /// `None`: the user is local.
+    pub binding: Option<Binding>,
 }

@@ -1,6 +1,7 @@
 //! The rotation of the cluster's CA: its state in the cluster view, and its messages. Append
 //! variants, never reorder.
 
+use crate::sign_in::IdentityId;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{CaGeneration, Extension, Extensions, NodeId, ShardTime, WallTime};
@@ -200,6 +201,7 @@ pub enum CaPeerRequest {
     /// Has the root leader certify a user's new key. `issuer` is as above.
     ReissueUser {
         subject: String,
+        identity: IdentityId,
         request: Bytes,
         issuer: CaGeneration,
     },

@@ -26,13 +26,15 @@ use crate::cluster::heartbeat::{self, HandshakeRequest, HandshakeResponse, Heart
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::join_secret;
 use crate::cluster::view::ClusterView;
+use crate::notification::Subscription;
 use crate::peer::checks::{CheckedChunks, CheckedRecords};
 use crate::peer::range::RangeChange;
 use crate::peer::{self, PeerRequest, PeerResponse, RaftMessage, SearchStep};
 use crate::read::info::FsckPart;
+use crate::sign_in::{IdentityId, IdentityInfo};
 use bytes::Bytes;
 use dfs_core::types::{
-    ChunkHash, DfsPath, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, Redundancy,
+    ChunkHash, DfsPath, FileId, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, Redundancy,
     ReplicaId, Uid,
 };
 use table::calls;
@@ -106,7 +108,12 @@ calls! {
     Renew { request: Bytes } -> Vec<u8> { Renewed(certificate) => certificate }
 
     /// Returns a new certificate for a user.
-    RenewUser { subject: String, request: Bytes } -> Vec<u8> { Renewed(certificate) => certificate }
+    RenewUser { subject: String, identity: IdentityId, request: Bytes }
+        -> Vec<u8> { Renewed(certificate) => certificate }
+    /// Lists the identities of one user, or of all.
+    Identities(user: Option<String>) -> Vec<IdentityInfo> { Identities(all) => all }
+    /// Lists the subscriptions of one bucket, or of all.
+    Subscriptions(bucket: Option<FileId>) -> Vec<Subscription> { Subscriptions(all) => all }
 
     /// Lists the admitted users.
     Users -> Vec<UserInfo> { Users(users) => users }

@@ -17,15 +17,35 @@ pub fn is_valid(text: &str) -> bool {
 
 /// Returns whether the text has the form of the ids that dfs generates. No imported key has it.
 pub fn is_generated(text: &str) -> bool {
+    has_form("DFS", text)
+}
+
+/// Like [`is_generated`], for the id of a session.
+pub fn is_session(text: &str) -> bool {
+    has_form("DFT", text)
+}
+
+/// Returns the text that names a session in a request.
+pub fn session_reference(id: &str, token: &str) -> String {
+    format!("{id}/{token}")
+}
+
+/// Returns the token in the reference of a session; `None`: it is that of an access key.
+pub fn session_token(reference: &str) -> Option<&str> {
+    let (id, token) = reference.split_once('/').unwrap_or((reference, ""));
+    is_session(id).then_some(token)
+}
+
+fn has_form(start: &str, text: &str) -> bool {
     let is_digit = |c| matches!(c, '0'..='9' | 'A'..='F');
-    let digits = text.strip_prefix("DFS");
+    let digits = text.strip_prefix(start);
     digits.is_some_and(|digits| digits.len() == 17 && digits.chars().all(is_digit))
 }
 
 /// Returns the text that names a key in a request. An imported id can be removed and imported again,
-/// with another secret or user, so its reference is `ID/CREATED`.
+/// with another secret or user, so its reference is `ID/CREATED`. That of a session stays as it is.
 pub fn reference(id: &str, created: WallTime) -> String {
-    if is_generated(id) {
+    if is_generated(id) || session_token(id).is_some() {
         id.to_owned()
     } else {
         format!("{id}/{}", created.0)

@@ -54,14 +54,16 @@ mod client;
 mod cluster;
 pub mod delegation;
 pub mod key_id;
+pub mod notification;
 mod peer;
 mod read;
 mod recovery;
+pub mod sign_in;
 pub mod watch;
 
 pub use accounts::{
     AccessKey, AccessKeys, AccountRequest, AccountResponse, CallerInfo, ExportedKey, GroupMembers,
-    ImportedKey, KeyInfo, KeyScope, NewKey, RateLimits, UserChange,
+    ImportedKey, KeyInfo, NewKey, RateLimits, UserChange,
 };
 pub use admin::chunks::{
     CHUNK_STATES_MAX, ChunkQuery, ChunkResponse, ChunkState, ChunkStates, LossPage, LossQuery,
@@ -175,3 +177,4 @@ pub use read::ticket::{
 };
 pub use read::validator::StatTag;
 pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};
+pub use sign_in::KeyScope;

@@ -32,18 +32,20 @@ use crate::cluster::heartbeat::{
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::join_secret;
 use crate::cluster::view::ClusterView;
+use crate::notification::Subscription;
 use crate::peer::checks::{CheckedChunks, CheckedRecords};
 use crate::peer::fragments::{ChunkCheck, FragmentHead, FragmentPlace, RelayReport};
 use crate::peer::inspection::InspectedCopy;
 use crate::read::info::FsckPart;
+use crate::sign_in::{IdentityId, IdentityInfo};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::codec::segments::Segments;
 use dfs_core::error::Error;
 use dfs_core::limits::{HAVE_HASHES_MAX, RAFT_MESSAGES_MAX};
 use dfs_core::types::{
-    ChunkHash, ChunkId, Compression, DfsPath, Epoch, FileVersion, FragmentId, GroupId, Inode,
-    LogIndex, NodeId, PinId, Redundancy, ReplicaId, Uid,
+    ChunkHash, ChunkId, Compression, DfsPath, Epoch, FileId, FileVersion, FragmentId, GroupId,
+    Inode, LogIndex, NodeId, PinId, Redundancy, ReplicaId, Uid,
 };
 use range::RangeChange;
 use serde::{Deserialize, Serialize};
@@ -194,6 +196,7 @@ pub enum PeerRequest {
     RenewUser {
         /// The subject of the certificate that the user presented, verbatim.
         subject: String,
+        identity: IdentityId,
         /// Certificate signing request in DER.
         request: Bytes,
     },
@@ -356,6 +359,11 @@ pub enum PeerRequest {
     },
     /// Flushes the receiver's metadata before a split, unless there is little.
     Flush,
+    /// Lists the identities of one user, or of all. Sent to the root leader.
+    Identities(Option<String>),
+    /// Lists the subscriptions of one bucket; `None`: of all, without their rules. No cursor is sent.
+    /// Sent to the root leader.
+    Subscriptions(Option<FileId>),
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -441,6 +449,8 @@ pub enum PeerResponse {
     /// Followed by the raw bytes of each, in this order.
     Fragments(Vec<(FragmentId, FragmentHead)>),
     StateHash(u64),
+    Identities(Vec<IdentityInfo>),
+    Subscriptions(Vec<Subscription>),
 }
 
 /// One Raft message to a replica.

@@ -80,6 +80,18 @@ impl RootBatch<'_> {
             RootCommand::SetUserQuota { user, change } => self.set_user_quota(&user, change),
             RootCommand::AddGroup { name, gid } => self.add_group(&name, gid),
             RootCommand::RemoveGroup(gid) => self.remove_group(gid),
+            RootCommand::SetUserDisabled { name, is_disabled } => {
+                self.set_user_disabled(&name, is_disabled)
+            }
+            RootCommand::BindUser { name, binding } => self.bind_user(&name, &binding),
+            RootCommand::SignIn(account) => self.sign_in(&account),
+            RootCommand::PutIdentity { record, now } => self.put_identity(*record, now),
+            RootCommand::RevokeIdentity { user, id, now } => self.revoke_identity(&user, id, now),
+            RootCommand::SetProvider(provider) => self.set_provider(*provider),
+            RootCommand::RemoveProvider(name) => self.remove_provider(&name),
+            RootCommand::SetWebhook(webhook) => self.set_webhook(*webhook),
+            RootCommand::RemoveWebhook(name) => self.remove_webhook(&name),
+            RootCommand::ChangeSubscriptions(change) => self.change_subscriptions(*change),
             RootCommand::RemoveToken(id) => self.remove_token(id),
             RootCommand::AddAccessKey { ca, user, key } => self.add_access_key(ca, &user, *key),
             RootCommand::Ca { change, node, time } => self.change_ca(*change, node, time),

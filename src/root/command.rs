@@ -1,6 +1,6 @@
 //! Pure: the commands in the root group's log, and their replies.
 
-use crate::records::{CaRecord, Role, ShardRecord, TicketKey, TokenRecord};
+use crate::records::{CaRecord, IdentityRecord, Role, ShardRecord, TicketKey, TokenRecord};
 use bytes::Bytes;
 use dfs_core::error::Error;
 use dfs_core::types::{
@@ -8,6 +8,8 @@ use dfs_core::types::{
     ReplicaId, ShardTime, Uid, WallTime,
 };
 use dfs_proto::ca::{Step, TrustedCa};
+use dfs_proto::notification::{SubscriptionChange, Webhook};
+use dfs_proto::sign_in::{Binding, ExternalAccount, IdentityId, Provider};
 use dfs_proto::{
     AccessKey, ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RedundanciesInUse,
     RingMember, StoredSettings, UserChange, UserInfo,
@@ -80,7 +82,9 @@ pub enum RootCommand {
     CloseBefore(Epoch),
     /// Allocates the group id, replica ids and first range of ids for a split. Each of these nodes
     /// gets a voting replica.
-    AllocateShard { nodes: Vec<NodeId> },
+    AllocateShard {
+        nodes: Vec<NodeId>,
+    },
     /// Allocates a further range of ids for any shard. A retry leaves one range unused.
     AllocateIds,
     /// Records a shard and where it is attached.
@@ -158,7 +162,10 @@ pub enum RootCommand {
         view_version: u64,
     },
     /// Changes the quota of a user.
-    SetUserQuota { user: String, change: QuotaChange },
+    SetUserQuota {
+        user: String,
+        change: QuotaChange,
+    },
     /// Changes the state of the CAs. `node` and `time` go into its event.
     Ca {
         change: Box<CaChange>,
@@ -166,12 +173,46 @@ pub enum RootCommand {
         time: WallTime,
     },
     /// Adds a path to those below which all access is recorded, or removes it.
-    SetAudited { path: DfsPath, is_audited: bool },
+    SetAudited {
+        path: DfsPath,
+        is_audited: bool,
+    },
     /// Changes what is recorded about a group whose replicas differ. A repeat changes nothing.
     ChangeDisagreement {
         group: GroupId,
         change: DisagreementChange,
     },
+    /// Suspends all credentials of a user, or lets them work again.
+    SetUserDisabled {
+        name: String,
+        is_disabled: bool,
+    },
+    /// Binds a user who has no credential yet to an account of a provider.
+    BindUser {
+        name: String,
+        binding: Binding,
+    },
+    /// Creates or updates the user who is bound to an account of a provider.
+    SignIn(Box<ExternalAccount>),
+    /// Lists an identity, or updates its record, unless it was revoked. `now` drops expired ones.
+    PutIdentity {
+        record: Box<IdentityRecord>,
+        now: WallTime,
+    },
+    /// Revokes an identity and removes its keys. `now` drops revocations that have no effect any more.
+    RevokeIdentity {
+        user: String,
+        id: IdentityId,
+        now: WallTime,
+    },
+    /// Adds a provider, or replaces the one with its name.
+    SetProvider(Box<Provider>),
+    RemoveProvider(String),
+    /// Adds a webhook, or replaces the one with its name.
+    SetWebhook(Box<Webhook>),
+    /// Removes a webhook and all subscriptions to it.
+    RemoveWebhook(String),
+    ChangeSubscriptions(Box<SubscriptionChange>),
 }
 
 /// A change of a [`Disagreement`](dfs_proto::Disagreement).

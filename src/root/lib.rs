@@ -22,12 +22,14 @@
 //! | 10 | home shards that users have created | group u64 | `UserShard` |
 //! | 11 | the number of rows in table 08 | | u64 |
 //! | 12 | the newest CA that has certified a user | name | generation |
+//! | 13 | identities | user's name, 00, id u64 | [`IdentityRecord`] |
+//! | 14 | subscriptions | bucket's id u64, webhook's name | [`Subscription`](dfs_proto::notification::Subscription) |
 //!
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.
 //! `read` queries a state, and `bootstrap` builds the first one. `apply` runs each entry on a
 //! `batch`, through `nodes`, `accounts/`, `epochs`, `shards`, `events`, `settings`,
-//! `redundancies`, `rotation` or `recovery`. `staged` lets several entries share one read view.
+//! `redundancies`, `notifications`, `rotation` or `recovery`. `staged` lets several entries share one read view.
 //!
 //! # Time
 //! As in a shard, time is a counter in the replicated state: each entry carries its leader's count,
@@ -57,6 +59,9 @@
 //!    with its user.
 //! 10. A step of a CA rotation starts only after every node has stored the previous one.
 //! 11. A node is admitted as the successor only of a removed node, which has one successor at a time.
+//! 12. A revoked identity gets no further certificate or key, and its keys are removed with it.
+//! 13. A user who is bound to a provider gets no credential that the provider has not confirmed. At least
+//!     one administrator is not bound to any.
 
 mod accounts;
 mod apply;
@@ -70,6 +75,7 @@ mod golden;
 mod invariants;
 mod limits;
 mod nodes;
+mod notifications;
 mod read;
 mod records;
 mod recovery;
@@ -81,6 +87,7 @@ mod staged;
 #[cfg(test)]
 mod tests;
 
+pub use accounts::identities::{identities, identity};
 pub use apply::apply;
 pub use bootstrap::{bootstrap, bootstrap_for_recovery};
 pub use command::{
@@ -93,13 +100,15 @@ pub use limits::{
     SUPPLEMENTARY_GROUPS_MAX, TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, USER_ACCESS_KEYS_MAX,
     USER_GROUPS_MAX, USERS_MAX,
 };
+pub use notifications::subscriptions;
 pub use read::{
     ca, cluster, destroyed_shards, is_destroyed, is_removed, node, nodes, oldest_shards,
     removed_shards, ring_epochs, shard, shard_count, shards, ticket_keys, token, token_infos, user,
     user_infos, view,
 };
 pub use records::{
-    CaRecord, ClusterRecord, Role, ShardRecord, TicketKey, TokenRecord, UserRecord, shard_of_key,
+    CaRecord, ClusterRecord, IdentityRecord, Role, ShardRecord, TicketKey, TokenRecord, UserRecord,
+    shard_of_key,
 };
 pub use rotation::{pending_users, user_issuer};
 pub use staged::StagedRecords;

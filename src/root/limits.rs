@@ -52,3 +52,25 @@ pub const NODES_MAX: usize = 20_000;
 
 /// Number of events kept: months of an ordinary cluster, in a few megabytes.
 pub(crate) const EVENTS_KEPT: u64 = 10_000;
+
+/// Maximum number of identities that are listed for one user: all devices, and a year of rebuilt ones.
+pub(crate) const USER_IDENTITIES_MAX: usize = 500;
+
+/// Maximum number of revoked identities of one user whose certificates may not have expired. Each takes
+/// 13 bytes of the cluster view.
+pub(crate) const USER_REVOCATIONS_MAX: usize = 200;
+
+/// Maximum number of OpenID Connect providers. Each request of a bound user decodes them.
+pub(crate) const PROVIDERS_MAX: usize = 16;
+
+/// Maximum number of webhooks.
+pub(crate) const WEBHOOKS_MAX: usize = 100;
+
+/// Maximum encoded size of a provider or a webhook, in bytes.
+pub(crate) const DEFINITION_BYTES_MAX: usize = 16 << 10;
+
+/// Maximum number of subscriptions. The root leader keeps a watch open for each.
+pub(crate) const SUBSCRIPTIONS_MAX: usize = 1_000;
+
+/// Maximum number of subscriptions of one ordinary user, so that one user cannot take all.
+pub(crate) const USER_SUBSCRIPTIONS_MAX: usize = 100;

@@ -187,10 +187,20 @@ pub(crate) fn scan_table<T: DeserializeOwned>(
     view: &dyn KeyspaceRead,
     table: u8,
 ) -> Result<Vec<T>> {
+    scan_prefix(view, &[table])
+}
+
+/// Returns the records of one table whose keys start with a prefix, in order.
+pub(crate) fn scan_prefix<T: DeserializeOwned>(
+    view: &dyn KeyspaceRead,
+    prefix: &[u8],
+) -> Result<Vec<T>> {
     let mut found = Vec::new();
-    view.scan(&[table], Some(&[table + 1]), &mut |_, bytes| {
-        found.push(codec::decode(bytes)?);
-        Ok(true)
+    view.scan(prefix, Some(&[prefix[0] + 1]), &mut |key, bytes| {
+        if key.starts_with(prefix) {
+            found.push(codec::decode(bytes)?);
+        }
+        Ok(key.starts_with(prefix))
     })?;
     Ok(found)
 }

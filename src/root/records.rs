@@ -6,6 +6,7 @@ use dfs_core::types::{
     ClusterId, ClusterIncarnation, Extensions, Gid, GroupId, NodeId, ReplicaId, ShardTime, Uid,
     WallTime,
 };
+use dfs_proto::sign_in::IdentityInfo;
 use dfs_proto::{AccountTable, UserAccount, UserInfo};
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,8 @@ pub(crate) const USER_SHARDS: u8 = 15;
 pub(crate) const HOME_SHARDS: u8 = 16;
 pub(crate) const SHARD_COUNT: u8 = 17;
 pub(crate) const USER_ISSUERS: u8 = 18;
+pub(crate) const IDENTITIES: u8 = 19;
+pub(crate) const SUBSCRIPTIONS: u8 = 20;
 
 /// The singleton record with the cluster's identity and counters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,11 +148,22 @@ pub struct UserRecord {
     pub certificates: u64,
 }
 
+/// One login of a user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdentityRecord {
+    pub info: IdentityInfo,
+    /// The provider's refresh token, sealed like the secret of an access key. No client ever has it, so a
+    /// stolen device cannot sign in again with it. `None`: no provider renews the identity.
+    pub sealed_refresh_token: Option<Bytes>,
+}
+
 impl UserRecord {
     /// Describes the user, with the group names from `names`.
     pub(crate) fn into_info(self, names: &AccountTable) -> UserInfo {
         let user = self.account;
         UserInfo {
+            disabled: user.is_disabled(),
+            binding: user.binding(),
             name: user.name,
             uid: user.uid,
             group: names.group_name(user.gid),

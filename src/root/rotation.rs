@@ -210,7 +210,11 @@ impl RootBatch<'_> {
             return Ok(Ok(()));
         };
         Ok(match command {
-            RootCommand::AddToken { .. } | RootCommand::AddAccessKey { .. } => Err(rejection),
+            RootCommand::AddToken { .. }
+            | RootCommand::AddAccessKey { .. }
+            | RootCommand::BindUser { .. }
+            | RootCommand::SetProvider(_)
+            | RootCommand::SetWebhook(_) => Err(rejection),
             RootCommand::NodeStarted(info) => match read::node(self.view, info.node)? {
                 Some(known) if known.state.is_in_cluster() && known.address != info.address => {
                     let why = "a node cannot change its address while a compromised CA is replaced";

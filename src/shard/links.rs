@@ -47,7 +47,11 @@ pub(crate) fn update(
         let names = all_names(batch, location.parent, &location.name, &found.entry)?;
         return store(batch, caller, location, entry.for_names(names), &change);
     }
-    let stamp = changelog::record(batch, caller, entry.id(), location, change);
+    let object = match change {
+        LoggedChange::Attributes => Default::default(),
+        _ => changelog::objects::replaced(caller, Some(&found.entry), entry),
+    };
+    let stamp = changelog::record_object(batch, caller, entry.id(), location, change, object);
     entries::set(batch, stamp, location, Some(found), Some(entry))
 }
 
@@ -217,7 +221,11 @@ fn store(
             Some(old) if old.entry.id() == entry.id() => change.clone(),
             _ => LoggedChange::Created(entry.kind()),
         };
-        let stamp = changelog::record(batch, caller, entry.id(), &location, change);
+        let object = match change {
+            LoggedChange::Attributes => Default::default(),
+            _ => changelog::objects::replaced(caller, old.as_ref().map(|it| &it.entry), &entry),
+        };
+        let stamp = changelog::record_object(batch, caller, entry.id(), &location, change, object);
         entries::set(batch, stamp, &location, old.as_ref(), Some(&entry))?;
     }
     Ok(())

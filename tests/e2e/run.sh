@@ -89,7 +89,7 @@ if [ "$profile" = release ]; then
         groups+=(links)
     fi
     if is_selected s3 || is_selected http; then
-        need_conda awscli=2.36.47 litestream=0.5.10 python=3.12 rclone=1.73.3 restic=0.18.1 s5cmd=2.3.0
+        need_conda awscli=2.36.47 litestream=0.5.10 minio-client=2025.08.13.08.35.41 python=3.12 rclone=1.73.3 restic=0.18.1 s5cmd=2.3.0
         groups+=(clients)
     fi
     if is_selected python; then
@@ -98,6 +98,7 @@ if [ "$profile" = release ]; then
     fi
 fi
 if is_selected console; then want_browser; fi
+if is_selected console || is_selected ops || is_selected s3; then need_oidc_provider; fi
 need_e2e_tools "${groups[@]}"
 
 set_up "$profile"

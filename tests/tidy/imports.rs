@@ -14,7 +14,7 @@ const LAYERS: &[&[&str]] = &[
     &["client", "node"],
     &["json", "gateway-server", "backup"],
     &["gateway-s3", "gateway-http", "gateway-fuse"],
-    &["import", "loadgen", "scale", "sim", "fuzzing"],
+    &["import", "loadgen", "scale", "sim", "fuzzing", "webhook"],
     &["cmd"],
 ];
 

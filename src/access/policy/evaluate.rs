@@ -11,8 +11,9 @@ use std::collections::BTreeSet;
 /// The addresses that a policy may name and still be private: four networks of /8.
 const PRIVATE_ADDRESSES_MAX: u64 = 4 << 24;
 
-/// A valid bucket policy.
+/// A valid policy of a bucket or a session.
 pub struct Policy {
+    /// Empty for that of a session.
     bucket: String,
     statements: Vec<Statement>,
     tests_existing_tags: bool,
@@ -46,12 +47,28 @@ impl Policy {
     /// # Errors
     /// `usage` if any element is malformed or not supported, or names another bucket.
     pub fn parse(text: &str, bucket: &str) -> Result<Policy> {
-        let mut statements = parse_statements(text, bucket)
+        let mut statements = parse_statements(text, Some(bucket))
             .map_err(|why| Error::usage(format!("the policy is not valid ({why})")))?;
         note_many_networks(&mut statements);
         Ok(Policy {
             bucket: bucket.to_owned(),
             tests_existing_tags: statements.iter().any(Statement::tests_existing_tags),
+            statements,
+        })
+    }
+
+    /// Parses a policy without principals, for any buckets.
+    pub(super) fn parse_for_session(text: &str) -> Result<Policy> {
+        let invalid = |why: &str| Error::usage(format!("the session policy is not valid ({why})"));
+        let statements = parse_statements(text, None).map_err(|why| invalid(&why))?;
+        if statements.iter().any(Statement::tests_existing_tags) {
+            return Err(invalid(
+                "only a bucket policy can test the tags of an object",
+            ));
+        }
+        Ok(Policy {
+            bucket: String::new(),
+            tests_existing_tags: false,
             statements,
         })
     }
@@ -64,9 +81,21 @@ impl Policy {
 
     /// Evaluates a request in a bounded number of steps, which it adds to `steps`.
     pub fn evaluate(&self, request: &Request<'_>, allows: Allows, steps: &mut u64) -> Effect {
+        self.evaluate_in(None, request, allows, steps)
+    }
+
+    /// Like [`Policy::evaluate`], for the bucket with this name; `None`: the policy's own.
+    pub(crate) fn evaluate_in(
+        &self,
+        bucket: Option<&str>,
+        request: &Request<'_>,
+        allows: Allows,
+        steps: &mut u64,
+    ) -> Effect {
+        let bucket = bucket.unwrap_or(&self.bucket);
         let mut matcher = Matcher::new(request.user);
         matcher.charge(self.statements.len());
-        let effect = self.find_effect(request, allows, &mut matcher);
+        let effect = self.find_effect(bucket, request, allows, &mut matcher);
         *steps += matcher.steps();
         if matcher.is_exhausted() {
             Effect::TooCostly
@@ -77,14 +106,15 @@ impl Policy {
 
     fn find_effect(
         &self,
+        bucket: &str,
         request: &Request<'_>,
         allows: Allows,
         matcher: &mut Matcher<'_>,
     ) -> Effect {
         let name = match request.resource {
-            Resource::Bucket => &self.bucket,
+            Resource::Bucket => bucket,
             Resource::Object(key) | Resource::EveryKeyBelow(key) | Resource::AnyKeyBelow(key) => {
-                &[&self.bucket, "/", key].concat()
+                &[bucket, "/", key].concat()
             }
         };
         let numbered = || self.statements.iter().zip(1..=u16::MAX);
@@ -200,7 +230,7 @@ fn note_many_networks(statements: &mut [Statement]) {
     }
 }
 
-fn parse_statements(text: &str, bucket: &str) -> Parsed<Vec<Statement>> {
+fn parse_statements(text: &str, bucket: Option<&str>) -> Parsed<Vec<Statement>> {
     let json: Json = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let mut fields = json.fields("it")?;
     fields.remove("Id").map(|it| it.text("Id")).transpose()?;

@@ -30,7 +30,8 @@ enum Principal {
 }
 
 impl Statement {
-    pub(super) fn parse(json: Json, bucket: &str) -> Parsed<Statement> {
+    /// Parses a statement for the bucket with this name; `None`: for a session.
+    pub(super) fn parse(json: Json, bucket: Option<&str>) -> Parsed<Statement> {
         let mut fields = json.fields("it")?;
         let sid = fields.remove("Sid").map(|it| it.text("Sid")).transpose()?;
         let is_deny = match fields.remove("Effect") {
@@ -38,7 +39,10 @@ impl Statement {
             Some(Json::Text(effect)) if effect == "Deny" => true,
             _ => return Err("Effect must be Allow or Deny".into()),
         };
-        let (principals, excludes_principals) = take_either(&mut fields, "Principal")?;
+        let (principals, excludes_principals) = match bucket {
+            Some(_) => take_either(&mut fields, "Principal")?,
+            None => (Json::Text("*".into()), false),
+        };
         if excludes_principals && !is_deny {
             return Err("NotPrincipal needs the effect Deny".into());
         }
@@ -55,7 +59,7 @@ impl Statement {
             is_deny,
             principals: parse_principals(principals)?,
             excludes_principals,
-            actions: parse_actions(actions, excludes_actions, is_deny)?,
+            actions: parse_actions(actions, excludes_actions, is_deny, bucket.is_none())?,
             resources: resources
                 .iter()
                 .map(|it| parse_resource(it, bucket))
@@ -63,7 +67,7 @@ impl Statement {
             excludes_resources,
             conditions: conditions.unwrap_or_default(),
         };
-        if is_deny && !statement.can_apply(bucket) {
+        if let Some(bucket) = bucket.filter(|it| is_deny && !statement.can_apply(it)) {
             return Err(format!(
                 "no action applies to its resources; objects are arn:aws:s3:::{bucket}/*"
             ));
@@ -245,7 +249,8 @@ fn parse_name(name: &str) -> Option<Principal> {
     is_name.then(|| Principal::Name(name.to_owned()))
 }
 
-fn parse_actions(json: Json, is_excluded: bool, is_deny: bool) -> Parsed<u128> {
+/// A session policy grants nothing, so it may also allow the actions of a bucket's owner.
+fn parse_actions(json: Json, is_excluded: bool, is_deny: bool, is_session: bool) -> Parsed<u128> {
     let names = Vec::from_iter(
         PolicyAction::ALL
             .iter()
@@ -261,7 +266,7 @@ fn parse_actions(json: Json, is_excluded: bool, is_deny: bool) -> Parsed<u128> {
         if matching.is_empty() {
             return Err(format!("the action {text:?} is not supported"));
         }
-        if !is_deny && !is_excluded && matching.iter().all(|it| it.is_for_owner()) {
+        if !is_deny && !is_session && !is_excluded && matching.iter().all(|it| it.is_for_owner()) {
             return Err(format!(
                 "{text:?} cannot be granted; it is for the bucket's owner"
             ));
@@ -276,21 +281,21 @@ fn parse_actions(json: Json, is_excluded: bool, is_deny: bool) -> Parsed<u128> {
         if is_deny {
             // Every object has version ids, through which the Deny could be avoided.
             bits |= action.bit() | action.on_version().bit();
-        } else if !action.is_for_owner() {
+        } else if is_session || !action.is_for_owner() {
             bits |= action.bit();
         }
     }
     Ok(bits)
 }
 
-fn parse_resource(text: &str, bucket: &str) -> Parsed<Pattern> {
+fn parse_resource(text: &str, bucket: Option<&str>) -> Parsed<Pattern> {
     let name = text
         .strip_prefix("arn:aws:s3:::")
         .or((text == "*").then_some(text));
     let name =
         name.ok_or_else(|| format!("the resource {text:?} does not start with arn:aws:s3:::"))?;
     let named_bucket = Pattern::parse(name.split('/').next().unwrap_or_default(), true)?;
-    if !Matcher::new(None).matches(&named_bucket, bucket) {
+    if let Some(bucket) = bucket.filter(|it| !Matcher::new(None).matches(&named_bucket, it)) {
         return Err(format!(
             "the resource {text:?} is not in the bucket {bucket}"
         ));

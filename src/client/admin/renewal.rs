@@ -54,7 +54,7 @@ impl Client {
                         paused_until = Instant::now() + PAUSE_AFTER_REJECTION;
                         tracing::warn!(
                             "{}: this identity will stop working and could not be renewed ({}); you \
-                             then need `dfs login` with a new token",
+                             then need `dfs login` again",
                             path.display(),
                             error.message
                         );

@@ -1,5 +1,6 @@
-//! `dfs login`: gets a client identity for a token or from a data directory, and saves it.
+//! `dfs login`: gets a client identity for a token, through a provider or from a data directory, and saves it.
 
+use crate::accounts::device_flow;
 use crate::args::paths;
 use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
@@ -22,13 +23,16 @@ const EXAMPLES: &str = "\
 # Log in with a token from `dfs token create --user NAME`
 dfs login 10.0.0.1:7440 --token \"$TOKEN\"
 
+# Sign in with your company account, through the HTTP API of any node
+dfs login --sso https://dfs.example.com:7441
+
 # Keep the identity for a second cluster in its own file
 dfs login 10.1.0.1:7440 --token \"$TOKEN\" --identity staging.dfs
 
 # Become the administrator on the machine of a node, without a quorum
 dfs login --data /var/lib/dfs";
 
-/// Log in to a cluster with a token, or from a node's data directory
+/// Log in to a cluster with a token or a company account, or from a node's data directory
 ///
 /// Saves the new identity to the default location (or to the file given with --identity), so that
 /// later commands use this cluster. If that file holds an identity for another cluster or user, the
@@ -40,7 +44,7 @@ pub struct Args {
     #[arg(
         value_name = "HOST:PORT",
         value_parser = address,
-        required_unless_present = "data",
+        required_unless_present_any = ["data", "sso"],
         num_args = 1..
     )]
     nodes: Vec<String>,
@@ -51,6 +55,13 @@ pub struct Args {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["token", "token_file"])]
     #[arg(value_parser = paths::local())]
     data: Option<PathBuf>,
+    /// Sign in at the cluster's identity provider, in a browser on any machine. URL is that of a node's
+    /// HTTP API
+    #[arg(long, value_name = "URL", conflicts_with_all = ["token", "token_file", "data"])]
+    sso: Option<String>,
+    /// The provider, if the cluster has several
+    #[arg(long, value_name = "NAME", requires = "sso")]
+    provider: Option<String>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -58,9 +69,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         // Before the destination is prepared, because it may be in that directory.
         dfs_identity::ensure_dir_format(dir)?;
     }
-    let token = match args.data {
-        Some(_) => None,
-        None => Some(JoinToken::parse(
+    let token = match (&args.data, &args.sso) {
+        (Some(_), _) | (_, Some(_)) => None,
+        (None, None) => Some(JoinToken::parse(
             &args.token.read(cx).await?.ok_or_else(no_token)?,
         )?),
     };
@@ -74,7 +85,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let mut identity = match (&token, &args.data) {
         (Some(token), _) => redeem(cx, &args.nodes, token).await?,
         (None, Some(dir)) => dfs_node::identity_from_data_dir(&cx.env, dir).await?,
-        (None, None) => unreachable!("there is a token unless there is a data directory"),
+        (None, None) => {
+            let url = args
+                .sso
+                .as_deref()
+                .expect("there is no other way to log in");
+            device_flow::sign_in(cx, url, args.provider).await?
+        }
     };
     identity.addresses.retain(|it| !args.nodes.contains(it));
     identity.addresses.splice(..0, args.nodes);
@@ -137,7 +154,9 @@ async fn find_home(cx: &Context, identity: &Identity) -> Result<Option<DfsPath>>
 async fn redeem(cx: &Context, nodes: &[String], token: &JoinToken) -> Outcome<Identity> {
     let key = KeyRequest::new(&*cx.env.rng)?;
     let enrollment = cx.in_flight.register(PendingChange::default());
-    let what = JoinKind::User;
+    let what = JoinKind::User {
+        device: device_flow::device_name(),
+    };
     let timeout = Some(cx.timeout());
     let enrolled = dfs_node::enroll(&cx.env, nodes, token, key, what, timeout).await;
     cx.in_flight.unregister(enrollment);

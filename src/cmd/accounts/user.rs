@@ -1,5 +1,6 @@
 //! `dfs user`: adds, changes, lists and revokes users.
 
+use crate::accounts::sso;
 use crate::admin::node::show_done;
 use crate::output::error::{Outcome, print_note};
 use crate::output::table::Table;
@@ -9,8 +10,9 @@ use dfs_client::access::DocumentKind;
 use dfs_client::{Client, EntryInfo, ListOptions, admin};
 use dfs_core::config::units::{exact_size, parse_size};
 use dfs_core::error::{Code, Error};
-use dfs_core::types::{DfsPath, Uid};
+use dfs_core::types::{DfsPath, Uid, WallTime};
 use dfs_json::admin::{AddedUserJson, ListedUserJson, UserJson};
+use dfs_proto::sign_in::Binding;
 use dfs_proto::{NewUser, RateLimits, UserChange, UserInfo};
 use std::time::Duration;
 
@@ -40,7 +42,20 @@ const RM_EXAMPLES: &str = "\
 # Revoke the access of the user ann
 dfs user rm ann";
 
-/// Create, change, list or remove users
+const DISABLE_EXAMPLES: &str = "\
+# Lock ann out until further notice
+dfs user disable ann";
+
+const ENABLE_EXAMPLES: &str = "\
+# Let ann's identities and keys work again
+dfs user enable ann";
+
+const BIND_EXAMPLES: &str = "\
+# Give an account of the provider a chosen name and uid before its first sign-in
+dfs user create ann2 --uid 1002
+dfs user bind ann2 --subject 248289761001";
+
+/// Create, change, list, disable or remove users
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -55,6 +70,32 @@ enum Verb {
     /// List the users of the cluster
     #[command(after_help = LS_EXAMPLES)]
     Ls,
+    /// Suspend all identities, keys and sessions of a user
+    ///
+    /// All nodes reject them within 5 seconds, also on open connections.
+    #[command(after_help = DISABLE_EXAMPLES)]
+    Disable {
+        /// Name of the user
+        name: String,
+    },
+    /// Let the credentials of a disabled user work again
+    #[command(after_help = ENABLE_EXAMPLES)]
+    Enable {
+        /// Name of the user
+        name: String,
+    },
+    /// Reserve a user who has never logged in for an account of an identity provider
+    #[command(after_help = BIND_EXAMPLES)]
+    Bind {
+        /// Name of the user
+        name: String,
+        /// The claim `sub` of the account
+        #[arg(long, value_name = "SUBJECT")]
+        subject: String,
+        /// The provider, if the cluster has several
+        #[arg(long, value_name = "NAME")]
+        provider: Option<String>,
+    },
     /// Remove a user and permanently revoke all of their credentials
     ///
     /// The user's connections are closed and access keys removed. The user's files stay, and the
@@ -132,6 +173,40 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             };
             client.admin().call(admin::SetUser(change)).await?
         }
+        Verb::Disable { name } => {
+            client
+                .admin()
+                .call(admin::SetUserDisabled {
+                    name,
+                    is_disabled: true,
+                })
+                .await?
+        }
+        Verb::Enable { name } => {
+            client
+                .admin()
+                .call(admin::SetUserDisabled {
+                    name,
+                    is_disabled: false,
+                })
+                .await?
+        }
+        Verb::Bind {
+            name,
+            subject,
+            provider,
+        } => {
+            let issuer = sso::find(&client, provider.as_deref()).await?.issuer;
+            let binding = Binding {
+                issuer,
+                subject,
+                claims_at: WallTime(0),
+            };
+            client
+                .admin()
+                .call(admin::BindUser { name, binding })
+                .await?
+        }
         Verb::Rm { name, confirm } => {
             let uid = ensure_removable(&client.admin().call(admin::Users).await?, &name)?;
             if !cx.quiet() {
@@ -160,8 +235,9 @@ fn ensure_removable(users: &[UserInfo], name: &str) -> Result<Uid, Error> {
         let error = Error::not_found(format!("there is no user {name}"));
         return Err(error.hint("`dfs user ls` lists them"));
     };
-    let is_other_admin = |other: &UserInfo| other.admin && !other.revoked && other.name != name;
-    if user.admin && !users.iter().any(is_other_admin) {
+    let is_local_admin =
+        |it: &UserInfo| it.admin && !it.revoked && !it.disabled && it.binding.is_none();
+    if is_local_admin(user) && !users.iter().any(|it| is_local_admin(it) && it.name != name) {
         let error = Error::new(Code::Conflict, format!("{name} is the only administrator"));
         return Err(error.hint("add another administrator first"));
     }
@@ -266,7 +342,12 @@ fn table(users: Vec<(UserInfo, RateLimits)>) -> Table {
             user.gid.to_string(),
             if user.admin { "yes" } else { "no" }.into(),
             user.certificates.to_string(),
-            if user.revoked { "removed" } else { "active" }.into(),
+            match (user.revoked, user.disabled) {
+                (true, _) => "removed",
+                (_, true) => "disabled",
+                _ => "active",
+            }
+            .into(),
             requests,
             bytes,
         ]);

@@ -42,6 +42,10 @@ pub async fn run(_: Args, cx: &Context) -> Outcome {
         ("requests/s", requests),
         ("bytes/s", bytes),
         ("cluster", cluster.to_string()),
+        (
+            "identity",
+            me.identity.map_or("-".into(), |it| it.to_string()),
+        ),
     ] {
         cx.out.line(format_args!("{name:<10}  {value}"))?;
     }

@@ -20,7 +20,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         &["versions", "restore", "undelete", "retention"],
     ),
     ("Data protection", &["snapshot", "backup", "mirror"]),
-    ("Sharing", &["lock", "unlock", "watch"]),
+    ("Sharing", &["lock", "unlock", "watch", "webhook"]),
     (
         "Cluster",
         &[
@@ -35,7 +35,17 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     (
         "Users",
         &[
-            "login", "whoami", "token", "user", "group", "key", "ca", "audit",
+            "login",
+            "whoami",
+            "token",
+            "sso",
+            "user",
+            "group",
+            "identity",
+            "key",
+            "credentials",
+            "ca",
+            "audit",
         ],
     ),
     (

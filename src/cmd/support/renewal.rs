@@ -38,6 +38,8 @@ struct ExpiringIdentity {
     days_left: i64,
     /// If not, a node has shown a new CA.
     expires_soon: bool,
+    /// Only a provider can renew it.
+    is_short_lived: bool,
 }
 
 impl Renewal {
@@ -66,6 +68,7 @@ impl Renewal {
         let expiring = ExpiringIdentity {
             path,
             days_left,
+            is_short_lived: identity.short_lifetime_ms()?.is_some(),
             expires_soon: identity.expires_soon(now)?,
         };
         let (done, running) = watch::channel(());
@@ -122,7 +125,12 @@ impl ExpiringIdentity {
         let path = self.path.display();
         let days_left = self.days_left;
         let why = &error.message;
-        if days_left < WARN_BELOW_DAYS {
+        if self.is_short_lived {
+            tracing::warn!(
+                "{path}: this sign-in expires soon and could not be renewed ({why}); you then need \
+                 `dfs login --sso` again"
+            )
+        } else if days_left < WARN_BELOW_DAYS {
             tracing::warn!(
                 "{path}: this identity expires in {days_left} days and could not be renewed \
                  ({why}); after it expires you need `dfs login` with a new token"

@@ -78,6 +78,7 @@ settings! {
     Delegations: "delegations", Boolean, 1;
     HttpEnrollment: "http_enrollment", Boolean, 0;
     ConversionRate: "conversion_rate", Bytes, l::CONVERSION_RATE_DEFAULT;
+    SessionMax: "session_max", Milliseconds, DAY / 2;
 }
 
 /// What a setting's number counts.
@@ -144,6 +145,10 @@ impl Setting {
             Setting::Grace | Setting::KeepFor => (0..=u64::MAX, LIMIT),
             Setting::UploadTtl => (MINUTE..=u64::MAX, "uploads would expire while they run"),
             Setting::ConversionRate => (l::MIB..=u64::MAX, "cold files would never be converted"),
+            Setting::SessionMax => (
+                900 * SECOND..=7 * DAY,
+                "S3 clients renew shorter sessions before every request",
+            ),
             Setting::LifecycleDay => (SECOND..=DAY, "it only shortens a day for tests"),
             Setting::EncryptedDisks
             | Setting::S3PublicWrites

@@ -54,6 +54,10 @@ pub enum AccessReason {
     MoveWouldOpen,
     /// The directory has bucket documents, and would get another parent.
     OnlyAdminMovesBuckets,
+    /// The policy of the session does not allow the action, or denies it.
+    SessionPolicy,
+    /// The session has expired, or the CA under which it was issued has been replaced.
+    SessionExpired,
 }
 
 impl AccessReason {
@@ -94,6 +98,8 @@ impl AccessReason {
             Self::HeldByAdmin => "an administrator has set the legal hold",
             Self::MoveWouldOpen => "the new name could open a file that you may not read",
             Self::OnlyAdminMovesBuckets => "a bucket with settings must stay in its directory",
+            Self::SessionPolicy => "the policy of the session does not allow it",
+            Self::SessionExpired => "the session has expired",
         };
         format!("permission denied ({why})")
     }
@@ -101,6 +107,8 @@ impl AccessReason {
     pub(super) fn hint(self) -> &'static str {
         match self {
             Self::OutsidePrefix | Self::NotInScope(_) => "use another key, or an identity",
+            Self::SessionPolicy => "request a session with another policy",
+            Self::SessionExpired => "request new temporary credentials",
             Self::PolicyDenies { .. } => "the bucket's owner can change the policy",
             Self::PolicyTooCostly => "ask the bucket's owner to use fewer wildcards",
             Self::NotPublic => "sign the request; `dfs key create` makes an access key",

@@ -54,11 +54,12 @@ actions! {
         GetBucketLocation GetBucketVersioning GetBucketAcl GetBucketTagging GetBucketCORS
         GetBucketPolicy GetBucketPolicyStatus GetBucketPublicAccessBlock GetEncryptionConfiguration
         GetLifecycleConfiguration GetBucketObjectLockConfiguration GetReplicationConfiguration
-        GetBucketWebsite GetBucketOwnershipControls;
+        GetBucketWebsite GetBucketOwnershipControls GetBucketNotification ListenBucketNotification;
     owner:
         CreateBucket DeleteBucket PutBucketAcl PutBucketTagging PutBucketCORS
         PutBucketPolicy DeleteBucketPolicy PutBucketPublicAccessBlock PutEncryptionConfiguration
-        PutBucketVersioning PutLifecycleConfiguration PutBucketObjectLockConfiguration;
+        PutBucketVersioning PutLifecycleConfiguration PutBucketObjectLockConfiguration
+        PutBucketNotification ListAllMyBuckets;
 }
 
 impl PolicyAction {

@@ -48,7 +48,8 @@ fn complete(template: &str, operation: &mut Value) {
         "description": "The request has failed.",
         "content": {PROBLEM_JSON: {"schema": {"$ref": "#/components/schemas/Problem"}}},
     });
-    if !["/healthz", "/readyz", "/v1/download/{path}"].contains(&template) {
+    let is_open = ["/healthz", "/readyz", "/v1/download/{path}"].contains(&template);
+    if !is_open && !template.starts_with("/v1/sso") {
         operation["security"] = json!([{"access_key": []}]);
     }
     if template.ends_with("{path}") {

@@ -150,6 +150,8 @@ pub(crate) fn by_code(error: &Error) -> S3Error {
     let code = match error.code {
         Code::Usage => S::InvalidArgument,
         Code::NotFound => S::NoSuchKey,
+        // SDKs get new credentials after this code, and repeat the request.
+        _ if error.is(dfs_client::AccessReason::SessionExpired.into()) => S::ExpiredToken,
         Code::Denied => S::AccessDenied,
         Code::Conflict | Code::Exists | Code::NotEmpty => S::OperationAborted,
         Code::Locked => return custom("Locked", StatusCode::LOCKED, at(error, &error.message)),

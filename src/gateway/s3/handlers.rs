@@ -139,6 +139,10 @@ operations! {
     bucket::get_bucket_replication(GetBucketReplicationInput) -> GetBucketReplicationOutput;
     bucket::get_bucket_website(GetBucketWebsiteInput) -> GetBucketWebsiteOutput;
     bucket::get_bucket_ownership_controls(GetBucketOwnershipControlsInput) -> GetBucketOwnershipControlsOutput;
+    bucket::get_bucket_notification_configuration(GetBucketNotificationConfigurationInput)
+        -> GetBucketNotificationConfigurationOutput;
+    bucket::put_bucket_notification_configuration(PutBucketNotificationConfigurationInput)
+        -> PutBucketNotificationConfigurationOutput;
     bucket::get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput;
     bucket::put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput;
     bucket::delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput;

@@ -8,6 +8,9 @@
 //! |---|---|
 //! | `service` | [`handler`]: puts the guard, s3s and the handlers together |
 //! | [`imported`] | verifies the objects of another store, and converts their keys and headers |
+//! | `route` | the requests that s3s does not know: those of STS, and of listeners |
+//! | `sts` | temporary credentials |
+//! | [`events`] | changes as the events of S3 |
 //! | `handlers` | leads from each S3 operation to its function |
 //! | `guard/` | rejects what is not implemented or not signed, bounds what s3s buffers, and reads forms |
 //! | `bucket/`, `object/`, `list`, `multipart/` | the operations |
@@ -25,6 +28,7 @@ mod body;
 mod bucket;
 mod context;
 mod error;
+pub mod events;
 mod expiration;
 mod guard;
 mod handlers;
@@ -33,7 +37,9 @@ mod key;
 mod list;
 mod multipart;
 mod object;
+mod route;
 mod service;
+mod sts;
 
 pub use guard::fuzz_request;
 pub use object::imported;

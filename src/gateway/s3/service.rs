@@ -17,7 +17,8 @@ use crate::error::{custom, unencodable};
 use crate::guard::{self, Access, Domains, Exchange, Form, SecondPass, XML_BYTES_MAX};
 use crate::handlers::Handlers;
 use crate::headers::encryption;
-use crate::{list, object};
+use crate::route::{Extension, Route};
+use crate::{list, object, sts};
 
 /// The settings of the S3 gateway.
 #[derive(Clone, Debug)]
@@ -43,7 +44,10 @@ pub fn handler(gateway: Gateway, options: S3Options) -> dfs_client::Result<Handl
     });
     let second_pass = SecondPass(s3s_builder(&shared, &options.domains).build());
     let mut builder = s3s_builder(&shared, &options.domains);
-    builder.set_route(second_pass);
+    builder.set_route(Route {
+        access: Access(shared.clone()),
+        second_pass,
+    });
     let service = Arc::new(Service {
         s3s: builder.build(),
         shared,
@@ -81,7 +85,23 @@ struct Service {
 }
 
 impl Service {
-    async fn serve(self: Arc<Self>, request: Request<RequestBody>) -> HttpResponse {
+    async fn serve(self: Arc<Self>, mut request: Request<RequestBody>) -> HttpResponse {
+        if request.uri().path() == sts::CONTAINER_PATH
+            && request.method() == http::Method::GET
+            && self.domains.path_of(&request).is_none()
+        {
+            let mut response =
+                Box::pin(sts::serve_container(&self.shared, &request.into_parts().0)).await;
+            response
+                .extensions_mut()
+                .insert(Operation("ContainerCredentials".into()));
+            return response;
+        }
+        let extension = Extension::of(&request, &self.domains);
+        let is_sts = matches!(extension, Some(Extension::Sts));
+        if let Some(extension) = extension {
+            request.extensions_mut().insert(extension);
+        }
         let id = RequestId::of(&request);
         let exchange = Arc::new(Exchange::new(
             id.to_string(),
@@ -110,6 +130,9 @@ impl Service {
         // s3s sets this status only for GET.
         if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
+        if is_sts {
+            sts::wrap_error(&mut response);
         }
         object::add_actual_size(&mut response);
         object::unquote_etag(&mut response);
@@ -141,9 +164,10 @@ impl Service {
 
     async fn call(
         &self,
-        request: Request<RequestBody>,
+        mut request: Request<RequestBody>,
         exchange: &Arc<Exchange>,
     ) -> Result<HttpResponse, S3Error> {
+        let token = guard::take_session_token(&mut request);
         if let Some(id) = guard::claimed_key(request.headers(), request.uri()) {
             exchange.claimed_key.get_or_init(|| id);
         }
@@ -155,7 +179,9 @@ impl Service {
             // Boxed, because few requests get here.
             return Box::pin(self.post_object(request, exchange)).await;
         }
-        self.dispatch(request, exchange).await
+        let id = exchange.claimed_key.get().map(String::as_str);
+        let access = Access(self.shared.clone());
+        (access.with_session(id, token.as_deref(), self.dispatch(request, exchange))).await
     }
 
     /// Serves the upload of an HTML form as a PutObject.
@@ -167,10 +193,22 @@ impl Service {
         exchange.operation.get_or_init(|| "PostObject".to_owned());
         let path = self.domains.path_of(&request);
         let form = Form::read(request, path.as_ref()).await;
-        let mut form = form.map_err(|error| exchange.take_failure().unwrap_or(error))?;
+        let form = form.map_err(|error| exchange.take_failure().unwrap_or(error))?;
         if form.is_version_2() {
             self.require_version_2()?;
         }
+        let id = form.claimed_key()?.map(str::to_owned);
+        let token = form.session_token().map(str::to_owned);
+        let access = Access(self.shared.clone());
+        (access.with_session(
+            id.as_deref(),
+            token.as_deref(),
+            self.put_form(form, exchange),
+        ))
+        .await
+    }
+
+    async fn put_form(&self, mut form: Form, exchange: &Arc<Exchange>) -> S3Result<HttpResponse> {
         if let Some(id) = form.claimed_key()? {
             exchange.claimed_key.get_or_init(|| id.to_owned());
             let key = Access(self.shared.clone()).key(id).await?;

@@ -89,7 +89,7 @@ impl Gateway {
         &self.0.stopping
     }
 
-    /// Finds an access key. Its client may be used only after the request has proved knowledge of
+    /// Finds an access key, or a session by its reference. Its client may be used only after the request has proved knowledge of
     /// [`Key::secret`]. The node is asked each time, so the cache never prolongs a key's life.
     ///
     /// # Errors
@@ -104,7 +104,7 @@ impl Gateway {
         }
         let info = caller.key.clone().ok_or_else(invalid_key)?;
         let key = Arc::new(Key {
-            client: self.0.client.with_access_key(&info.id, &caller),
+            client: self.0.client.with_access_key(id, &caller),
             request_memory: self.0.request_memory.of_user(caller.uid.0),
             credential: Arc::new(Credential {
                 node: self.0.node.clone(),

@@ -39,6 +39,12 @@ impl Key {
         &self.info.id
     }
 
+    /// Returns the text by which [`Gateway::key`](crate::Gateway::key) finds it: the id, and for a session
+    /// also the token.
+    pub fn reference(&self) -> &str {
+        &self.credential.id
+    }
+
     /// Returns the key without its secret.
     pub fn info(&self) -> &KeyInfo {
         &self.info

@@ -1,13 +1,16 @@
 //! What a gateway asks of its node directly.
 
-use dfs_client::types::SecretKey;
+use dfs_client::notification::Subscription;
+use dfs_client::sign_in::{SignInRequest, SignInResponse};
+use dfs_client::types::{DfsPath, FileId, SecretKey};
 use dfs_client::{CallerInfo, Error, Reason, Result, Setting};
 use futures::future::BoxFuture;
 use std::net::SocketAddr;
 
 /// The node in whose process a gateway runs. `cmd` implements it.
 pub trait LocalNode: Send + Sync + 'static {
-    /// Returns the secret of an access key, and the caller that the key stands for.
+    /// Returns the secret of an access key or of the [reference](dfs_client::key_id::session_reference) of a
+    /// session, and the caller that it stands for.
     ///
     /// # Errors
     /// `denied` if the key is unknown, removed or expired; `unavailable` if the node cannot tell.
@@ -15,6 +18,33 @@ pub trait LocalNode: Send + Sync + 'static {
 
     /// Records in the audit log that a client failed to authenticate with this key.
     fn audit_rejection(&self, id: &str, remote: SocketAddr);
+
+    /// Takes one step of a sign-in for the client at `remote`.
+    ///
+    /// # Errors
+    /// `denied` if the provider or the cluster refuses; `unavailable` if either does not respond.
+    fn sign_in(
+        &self,
+        request: SignInRequest,
+        remote: SocketAddr,
+    ) -> BoxFuture<'_, Result<SignInResponse>>;
+
+    /// Returns the subscriptions of a bucket. It checks no permission.
+    ///
+    /// # Errors
+    /// `unavailable` without the root group.
+    fn subscriptions(&self, bucket: FileId) -> BoxFuture<'_, Result<Vec<Subscription>>>;
+
+    /// Replaces the subscriptions of a bucket for a caller, and audits that. It checks no permission.
+    ///
+    /// # Errors
+    /// `usage` for an unknown webhook; `conflict` beyond a limit; `unavailable` without the root group.
+    fn subscribe<'a>(
+        &'a self,
+        caller: (&'a CallerInfo, SocketAddr),
+        bucket: (FileId, &'a DfsPath),
+        subscriptions: Vec<Subscription>,
+    ) -> BoxFuture<'a, Result<()>>;
 
     /// Returns whether a yes/no setting of the cluster is `yes`.
     fn is_enabled(&self, setting: Setting) -> bool {

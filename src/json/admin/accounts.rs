@@ -5,6 +5,8 @@ use crate::view::json_view;
 use dfs_client::JoinToken;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{ClusterId, DfsPath, Gid, WallTime};
+use dfs_proto::notification::{Subscription, Webhook, WebhookInfo};
+use dfs_proto::sign_in::{IdentityInfo, Provider, SessionCredentials};
 use dfs_proto::{CallerInfo, GroupMembers, RateLimits, TokenInfo, TokenRole, UserInfo};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -26,6 +28,12 @@ pub struct UserJson<'a> {
     certificates: u64,
     /// The user was removed.
     revoked: bool,
+    /// The user's credentials are suspended.
+    disabled: bool,
+    /// The provider through which the user signs in; `null`: the user is local.
+    issuer: Option<&'a str>,
+    /// The user's account there.
+    subject: Option<&'a str>,
 }
 
 impl<'a> UserJson<'a> {
@@ -39,6 +47,9 @@ impl<'a> UserJson<'a> {
             admin: user.admin,
             certificates: user.certificates,
             revoked: user.revoked,
+            disabled: user.disabled,
+            issuer: user.binding.as_ref().map(|it| it.issuer.as_str()),
+            subject: user.binding.as_ref().map(|it| it.subject.as_str()),
         }
     }
 }
@@ -201,5 +212,68 @@ json_view! {
         "requests_per_second": it.limits.requests_per_second,
         "bytes_per_second": it.limits.bytes_per_second,
         "cluster": cluster.to_string(),
+        "identity": it.identity.map(|id| id.to_string()),
+    }
+}
+
+json_view! {
+    /// A row of `dfs identity ls`.
+    pub struct IdentityJson(it: IdentityInfo) {
+        "identity": it.id.to_string(),
+        "user": it.user,
+        "device": it.device,
+        "created": Time::exact(it.created),
+        "expires": Time::exact(it.expires),
+    }
+}
+
+json_view! {
+    /// A row of `dfs sso ls`.
+    pub struct ProviderJson(it: Provider) {
+        "name": it.name,
+        "issuer": it.issuer,
+        "client_id": it.client_id,
+        "has_client_secret": it.client_secret.is_some(),
+        "audiences": it.audiences,
+        "scopes": it.scopes,
+        "name_claim": it.name_claim,
+        "name_prefix": it.name_prefix,
+        "groups_claim": it.groups_claim,
+        "group_map": it.group_map,
+        "admin_groups": it.admin_groups,
+        "allow": it.subjects,
+        "lifetime_ms": it.lifetime_ms,
+    }
+}
+
+json_view! {
+    /// A row of `dfs webhook ls`.
+    pub struct WebhookJson(it: WebhookInfo) {
+        "name": it.name,
+        "arn": Webhook::arn(&it.name),
+        "origin": it.origin,
+        "buckets": Vec::from_iter(it.subscriptions.iter().map(SubscriptionJson)),
+    }
+}
+
+json_view! {
+    /// A bucket that sends its events to a webhook.
+    pub struct SubscriptionJson(it: Subscription) {
+        "path": it.path,
+        "author": it.author,
+        "waiting_since": it.progress.waiting_since.map(Time::exact),
+        "failure": it.progress.failure,
+        "last_gap": it.progress.last_gap.map(Time::exact),
+    }
+}
+
+json_view! {
+    /// The result of `dfs credentials`, in the form of AWS's `credential_process`.
+    pub struct CredentialsJson(it: SessionCredentials) {
+        "Version": 1,
+        "AccessKeyId": it.id,
+        "SecretAccessKey": it.secret.expose(),
+        "SessionToken": it.token.expose(),
+        "Expiration": Time::exact(it.expires),
     }
 }

@@ -24,8 +24,9 @@ mod shards;
 mod top;
 
 pub use accounts::{
-    AddedUserJson, GroupJson, ListedTokenJson, ListedUserJson, LoginJson, TokenJson, UserJson,
-    WhoAmIJson, parse_token_id, token_id_text,
+    AddedUserJson, CredentialsJson, GroupJson, IdentityJson, ListedTokenJson, ListedUserJson,
+    LoginJson, ProviderJson, SubscriptionJson, TokenJson, UserJson, WebhookJson, WhoAmIJson,
+    parse_token_id, token_id_text,
 };
 pub use ca::CaJson;
 pub use chunks::{

@@ -11,9 +11,11 @@ use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{CaGeneration, GroupId, KeyAction, SecretKey, WallTime};
 use dfs_identity::{AccessKeyCipher, access_key_id};
 use dfs_net::Peer;
+use dfs_proto::sign_in::IdentityId;
 use dfs_proto::{AccessKey, ExportedKey, ImportedKey, KeyInfo, KeyScope, NewKey, call, key_id};
 use dfs_root::{RootCommand, RootOutput};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 /// The length of an imported secret. The minimum is MinIO's, and Garage's secrets have 64 bytes.
 const SECRET_BYTES: RangeInclusive<usize> = 8..=128;
@@ -27,8 +29,8 @@ pub(crate) fn invalid_key() -> Error {
 }
 
 impl Auth {
-    /// Returns the secret of an access key, and the caller that the key stands for. A gateway calls
-    /// this for every request.
+    /// Returns the secret of an access key or a session, and the caller that it stands for. A gateway
+    /// calls this for every request.
     ///
     /// # Errors
     /// Those of [`Auth::identify_key`]; `unavailable` if this node cannot get the cipher.
@@ -49,6 +51,9 @@ impl Auth {
     }
 
     async fn open_access_key_under(&self, ca: &Bytes, id: &str) -> Result<(SecretKey, Caller)> {
+        if key_id::session_token(id).is_some() {
+            return Box::pin(self.open_session(id)).await;
+        }
         let caller = self.identify_key(id).await?;
         let sealed = &caller.key.as_ref().ok_or_else(invalid_key)?.sealed_secret;
         let cipher = self.access_key_cipher(ca).await?;
@@ -62,10 +67,7 @@ impl Auth {
     /// `denied` if the key is unknown, removed or expired; `unavailable` if this node has been cut
     /// off from the root group for too long.
     async fn identify_key(&self, id: &str) -> Result<Caller> {
-        if !self.cluster.views().are_users_trusted(&self.env) {
-            let why = "this node has not been able to check for removed keys within the last hour";
-            return Err(Error::unavailable(why).hint("try another node"));
-        }
+        self.ensure_keys_trusted()?;
         let mut found = self.key_index.find(&self.cluster.view().cluster, id);
         if found.is_none() && key_id::is_valid(id) {
             // The key may have just been created through another node. The rare case is boxed to
@@ -78,21 +80,37 @@ impl Auth {
             let error = Error::new(Code::Denied, format!("access key {id} has expired"));
             return Err(error.hint("create another with `dfs key create`"));
         }
-        let user = Peer::User {
-            group: name.clone(),
-            name,
-            admin: key.scope.admin,
-            serial: 0,
-        };
+        self.identify_holder(&name, key).await
+    }
+
+    /// Returns the caller who has a valid key of this user.
+    pub(super) async fn identify_holder(&self, name: &str, key: Arc<AccessKey>) -> Result<Caller> {
+        let user = Peer::user(name, key.scope.admin);
         let account = self.cluster.endpoint().and_then(|it| it.account(&user));
         let mut caller = self.cluster.identify(&user, account).await?;
         caller.key = Some(key);
         Ok(caller)
     }
 
+    pub(super) fn ensure_keys_trusted(&self) -> Result<()> {
+        if self.cluster.views().are_users_trusted(&self.env) {
+            return Ok(());
+        }
+        let why = "this node has not been able to check for removed keys within the last hour";
+        Err(Error::unavailable(why).hint("try another node"))
+    }
+
     /// Like [`Auth::identify_key`], for the [reference](key_id::reference) in a gateway's request.
     /// The holder of a removed key must not continue as a later key with the same id.
     pub(crate) async fn identify_key_reference(&self, reference: &str) -> Result<Caller> {
+        if key_id::session_token(reference).is_some() {
+            return Ok(Box::pin(self.open_session(reference)).await?.1);
+        }
+        self.identify_lasting_key(reference).await
+    }
+
+    /// Like [`Auth::identify_key_reference`], for a reference that is not that of a session.
+    pub(super) async fn identify_lasting_key(&self, reference: &str) -> Result<Caller> {
         let id = key_id::of_reference(reference);
         let is_meant = |caller: &Caller| {
             let key = caller.key.as_ref();
@@ -114,9 +132,17 @@ impl Auth {
         let Some(text) = action.claimed_key.take() else {
             return action;
         };
+        // The reference of a session ends in its token.
+        let id = key_id::of_reference(&text);
+        let text = if key_id::is_session(id) {
+            id.to_owned()
+        } else {
+            text
+        };
         let view = self.cluster.view();
-        let is_id =
-            key_id::is_generated(&text) || self.key_index.find(&view.cluster, &text).is_some();
+        let is_id = key_id::is_generated(&text)
+            || key_id::is_session(&text)
+            || self.key_index.find(&view.cluster, &text).is_some();
         action.with(serde_json::json!({"key": is_id.then_some(text)}))
     }
 
@@ -181,7 +207,8 @@ impl Auth {
         let cipher = self.access_key_cipher(&view.cluster.ca).await?;
         let now = self.env.clock.wall();
         let mut exported = Vec::new();
-        for user in &view.cluster.accounts.users {
+        // The keys of a provider's users end with their sign-in.
+        for user in (view.cluster.accounts.users.iter()).filter(|it| it.binding().is_none()) {
             for key in user.access_keys() {
                 if !key.scope.has_expired(now) {
                     exported.push(ExportedKey {
@@ -224,7 +251,9 @@ impl Auth {
         }
         info.scope.admin = false;
         info.created = info.created.min(self.env.clock.wall());
-        let (stored, stored_secret) = self.store_access_key(info, Some(&secret), parent).await?;
+        let (stored, stored_secret) = self
+            .store_access_key(info, Some(&secret), parent, None)
+            .await?;
         if stored_secret != secret {
             return Err(key_exists(&id, "with another secret"));
         }
@@ -241,7 +270,8 @@ impl Auth {
             return Ok(());
         };
         let deny = |why: &str, hint: &str| Err(Error::new(Code::Denied, why).hint(hint));
-        if !key.scope.actions.contains(KeyAction::Settings) || !key.scope.prefix.is_root() {
+        let is_limited = !key.scope.prefix.is_root() || caller.session_policy.is_some();
+        if is_limited || !key.scope.actions.contains(KeyAction::Settings) {
             let why = "a key with a prefix or without `settings` cannot give a user access";
             return deny(why, "use another key, or an identity");
         }
@@ -267,11 +297,22 @@ impl Auth {
     ) -> Result<(KeyInfo, SecretKey)> {
         let name = new.user.as_ref().unwrap_or(&caller.user).clone();
         let mut parent = caller.key.as_ref().map(|key| key.id.clone());
+        let mut identity = caller.identity;
+        let mut limit = caller.short_lived_until;
+        if parent.take_if(|id| key_id::is_session(id)).is_some() {
+            // A key has no field for a policy, and a session has no record that could remove a key.
+            if identity.is_none() || caller.session_policy.is_some() {
+                let error = Error::new(Code::Denied, "this session cannot create an access key");
+                return Err(error.hint("use the credential that it comes from"));
+            }
+        }
         let mut may_be_admin = caller.admin;
         if name != caller.user {
             caller.ensure_admin("create a key for another user")?;
             self.ensure_may_enroll(caller, &name).await?;
             parent = None;
+            identity = None;
+            limit = None;
             // The user may become an administrator after that check.
             may_be_admin = caller.key.is_none();
         }
@@ -282,13 +323,19 @@ impl Auth {
         self.cluster.catch_up_with_root().await?;
         let user = self.cluster.active_user(&name)?;
         let created = self.env.clock.wall();
+        let mut scope = scope_of(&new, may_be_admin && user.admin, created);
+        if let Some(limit) = limit.filter(|limit| *scope.expires.get_or_insert(*limit) > *limit) {
+            let seconds = (limit.0 - created.0) / 1_000;
+            let why = format!("a key cannot outlive this sign-in, which ends in {seconds} s");
+            return Err(Error::new(Code::Denied, why).hint("leave out --ttl"));
+        }
         let info = KeyInfo {
             id,
             user: name,
-            scope: scope_of(&new, may_be_admin && user.admin, created),
+            scope,
             created,
         };
-        self.store_access_key(info, secret, parent).await
+        self.store_access_key(info, secret, parent, identity).await
     }
 
     /// Adds a key with this secret, or with a random one. Returns the key that the root group has
@@ -298,6 +345,7 @@ impl Auth {
         info: KeyInfo,
         secret: Option<&SecretKey>,
         parent: Option<String>,
+        identity: Option<IdentityId>,
     ) -> Result<(KeyInfo, SecretKey)> {
         let KeyInfo {
             id,
@@ -322,6 +370,7 @@ impl Auth {
             scope,
             created,
             parent,
+            identity,
         });
         let command = RootCommand::AddAccessKey {
             ca: CaGeneration::of_issuer(&ca)?,
@@ -337,7 +386,7 @@ impl Auth {
 
     /// Returns the cipher of the secrets while the CA with this certificate signs. A node without the
     /// key-encryption key fetches it once after each start, and keeps it only in memory.
-    async fn access_key_cipher(&self, ca: &Bytes) -> Result<AccessKeyCipher> {
+    pub(super) async fn access_key_cipher(&self, ca: &Bytes) -> Result<AccessKeyCipher> {
         if let Some((_, cipher)) = self.key_cipher.read().as_ref().filter(|(of, _)| of == ca) {
             return Ok(cipher.clone());
         }
@@ -402,6 +451,9 @@ pub(crate) fn ensure_importable(id: &str, secret: &SecretKey) -> Result<()> {
 
 /// Checks the form of an id and a secret. The errors quote neither.
 fn ensure_well_formed(id: &str, secret: &SecretKey) -> Result<()> {
+    if key_id::is_session(id) {
+        return Err(Error::usage("the id of a session cannot be that of a key").hint(NEW_KEY_HINT));
+    }
     if !key_id::is_valid(id) {
         let (least, most) = key_id::BYTES.into_inner();
         let why = format!(

@@ -2,12 +2,13 @@
 //! cluster. Keeps its addresses and certificate current, and installs a copy for the local user's
 //! client. Called at startup and periodically.
 
-use crate::auth::ca::serial;
 use crate::auth::component::Auth;
+use crate::cluster::accounts::exclusion;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{CaGeneration, Credentials, Subject};
+use dfs_core::types::{CaGeneration, CertificateInfo, Credentials, Subject};
 use dfs_identity::{ADMIN_DAYS, Identity, IdentityRenewal, Installed};
+use dfs_proto::sign_in::IdentityId;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -72,56 +73,63 @@ impl Auth {
 
     /// Replaces the key and the certificate if they are from an old CA. Returns true if it has.
     async fn reissue_admin(self: &Arc<Self>) -> Result<bool> {
-        let Some((subject, renewal)) = self.with_files(Auth::prepare_admin_reissue).await? else {
+        let Some((old, renewal)) = self.with_files(Auth::prepare_admin_reissue).await? else {
             return Ok(false);
         };
         let request = Bytes::copy_from_slice(renewal.request_der());
         let new = self
-            .reissue_user(&subject, request, self.own_issuer()?)
+            .reissue_user(
+                &old.subject,
+                IdentityId::of_serial(old.serial),
+                request,
+                self.own_issuer()?,
+            )
             .await?;
         self.with_files(move |_| renewal.commit_with_ca(&new.certificate, &new.ca))
             .await?;
         Ok(true)
     }
 
-    fn prepare_admin_reissue(&self) -> Result<Option<(Subject, IdentityRenewal)>> {
+    fn prepare_admin_reissue(&self) -> Result<Option<(CertificateInfo, IdentityRenewal)>> {
         let Some(path) = self.admin_file() else {
             return Ok(None);
         };
         let stored = Identity::load(&path)?;
         let info = stored.credentials.certificate_info()?;
-        if info.issuer >= self.ca_for_admin_file() || self.is_user_revoked(&info.subject) {
+        if info.issuer >= self.ca_for_admin_file() || self.is_revoked(&info) {
             return Ok(None);
         }
         let renewal = IdentityRenewal::for_new_ca(&*self.env.rng, stored, &path)?;
-        Ok(Some((info.subject, renewal)))
+        Ok(Some((info, renewal)))
     }
 
     /// Has the root leader renew the certificate if it is due and this node cannot sign. Returns
     /// true if the file has a new certificate.
     async fn renew_admin_via_leader(self: &Arc<Self>) -> Result<bool> {
-        let Some((subject, renewal)) = self.with_files(Auth::prepare_admin_renewal).await? else {
+        let Some((old, renewal)) = self.with_files(Auth::prepare_admin_renewal).await? else {
             return Ok(false);
         };
         let request = Bytes::copy_from_slice(renewal.request_der());
-        let certificate = self.renew_user_certificate(&subject, request).await?;
+        let certificate = self
+            .renew_user_certificate(&old.subject, IdentityId::of_serial(old.serial), request)
+            .await?;
         self.with_files(move |_| renewal.commit(&certificate))
             .await?;
         tracing::info!("the administrator's certificate was renewed");
         Ok(true)
     }
 
-    fn prepare_admin_renewal(&self) -> Result<Option<(Subject, IdentityRenewal)>> {
+    fn prepare_admin_renewal(&self) -> Result<Option<(CertificateInfo, IdentityRenewal)>> {
         let Some(path) = self.admin_file().filter(|_| self.authority().is_err()) else {
             return Ok(None);
         };
         let stored = Identity::load(&path)?;
-        let subject = stored.credentials.certificate_info()?.subject;
-        if self.is_user_revoked(&subject) {
+        let info = stored.credentials.certificate_info()?;
+        if self.is_revoked(&info) {
             return Ok(None);
         }
         let renewal = IdentityRenewal::prepare(stored, &path, self.env.clock.wall())?;
-        Ok(renewal.map(|renewal| (subject, renewal)))
+        Ok(renewal.map(|renewal| (info, renewal)))
     }
 
     fn admin_file(&self) -> Option<PathBuf> {
@@ -144,17 +152,21 @@ impl Auth {
     /// Returns new credentials if the old ones expire soon, their user was not removed, and this
     /// node can sign (it is a member of the root group).
     fn renew_admin_locally(&self, old: &Credentials) -> Result<Option<Credentials>> {
-        let removed = self.is_user_revoked(&old.certificate_info()?.subject);
+        let info = old.certificate_info()?;
+        let removed = self.is_revoked(&info);
         let Some(authority) = self.authority().ok().filter(|_| !removed) else {
             return Ok(None);
         };
         let now = self.env.clock.wall();
-        authority.renew_if_due(&*self.env.rng, old, serial(&self.env), now, ADMIN_DAYS, &[])
+        let serial = IdentityId::of_serial(info.serial).serial(self.env.rng.u64());
+        authority.renew_if_due(&*self.env.rng, old, serial, now, ADMIN_DAYS, &[])
     }
 
-    fn is_user_revoked(&self, subject: &Subject) -> bool {
-        match subject {
-            Subject::User { name, .. } => self.cluster.view().cluster.accounts.is_revoked(name),
+    fn is_revoked(&self, certificate: &CertificateInfo) -> bool {
+        let id = Some(IdentityId::of_serial(certificate.serial));
+        match &certificate.subject {
+            Subject::User { name, .. } => (self.cluster.view().cluster.accounts.user(name))
+                .is_some_and(|user| exclusion(user, id).is_some()),
             Subject::Node(_) => true,
         }
     }

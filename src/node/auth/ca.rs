@@ -275,22 +275,17 @@ impl Auth {
         self.authority().is_ok() || self.identity.has_ca_kek()
     }
 
-    /// Signs a certificate that is valid for `days`.
-    pub(crate) fn sign_certificate(
+    /// Signs a certificate of a node.
+    pub(crate) fn sign_node_certificate(
         &self,
         request: &[u8],
-        subject: &Subject,
-        days: u32,
+        node: NodeId,
         addresses: &[String],
     ) -> Result<Vec<u8>> {
         let authority = self.authority()?;
-        let now = match subject {
-            Subject::Node(_) => self.node_issue_time()?,
-            Subject::User { .. } => self.env.clock.wall(),
-        };
-        let validity = Validity::until(now, days);
+        let validity = Validity::until(self.node_issue_time()?, NODE_DAYS);
         let serial = serial(&self.env);
-        authority.sign_request(request, subject, serial, validity, addresses)
+        authority.sign_request(request, &Subject::Node(node), serial, validity, addresses)
     }
 
     /// Signs a new certificate for a node that requests its own renewal.
@@ -308,7 +303,7 @@ impl Auth {
             return Err(Error::new(Code::Denied, why));
         }
         let addresses: Vec<String> = known.map(|info| info.address.clone()).into_iter().collect();
-        self.sign_certificate(request, &Subject::Node(node), NODE_DAYS, &addresses)
+        self.sign_node_certificate(request, node, &addresses)
     }
 
     /// Renews this node's certificate once a year, and also if it is not valid yet. Such a

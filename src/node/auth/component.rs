@@ -8,10 +8,18 @@ use crate::cluster::component::Cluster;
 use crate::local::Local;
 use crate::replica::manager::Replicas;
 use bytes::Bytes;
+use dfs_core::error::Result;
 use dfs_env::Env;
 use dfs_identity::{AccessKeyCipher, KeyRequest};
+use dfs_proto::sign_in::IdentityId;
+use dfs_web::oidc::RelyingParty;
 use parking_lot::{Mutex, RwLock};
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Semaphore;
+
+/// Sign-ins that one node serves at a time. Each may wait 10 s for a provider.
+const SIGN_INS_MAX: usize = 256;
 
 /// Holds this node's credentials, and signs certificates if it is a member of the root group.
 pub(crate) struct Auth {
@@ -27,6 +35,12 @@ pub(crate) struct Auth {
     /// a new CA.
     pub(super) changing: tokio::sync::Mutex<Option<KeyRequest>>,
     pub(super) step_progress: Mutex<StepProgress>,
+    /// Created at its first use, because that reads the system's certificates.
+    pub(super) relying_party: OnceLock<Result<RelyingParty>>,
+    /// Bounds the sign-ins in flight, which need no credential.
+    pub(super) sign_ins: Semaphore,
+    /// The identities whose provider this node is asking.
+    pub(super) renewing: Mutex<BTreeSet<IdentityId>>,
     audit: Arc<AuditLog>,
 }
 
@@ -45,6 +59,9 @@ impl Auth {
             cluster,
             identity,
             key_index: KeyIndex::default(),
+            relying_party: OnceLock::new(),
+            sign_ins: Semaphore::new(SIGN_INS_MAX),
+            renewing: Mutex::default(),
             key_cipher: RwLock::default(),
             changing: tokio::sync::Mutex::default(),
             step_progress: Mutex::default(),

@@ -54,7 +54,7 @@ async fn redeem_token(
 ) -> Result<(Credentials, Joined)> {
     let kind = match &what {
         JoinKind::Node { .. } => SubjectKind::Node,
-        JoinKind::User => SubjectKind::User,
+        JoinKind::User { .. } => SubjectKind::User,
     };
     let request = JoinRequest {
         token: token.id(),

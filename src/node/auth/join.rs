@@ -11,9 +11,10 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{Extensions, FeatureLevel, NodeId, Subject};
-use dfs_identity::{ADMIN_DAYS, NODE_DAYS, join_secret_hash, request_key_hash};
+use dfs_identity::{join_secret_hash, request_key_hash};
 use dfs_net::{Peer, Stream};
 use dfs_proto::join_secret::{Enrollment, JoinFrame};
+use dfs_proto::sign_in::IdentityId;
 use dfs_proto::{
     AdminResponse, Incarnation, JoinKind, JoinRequest, JoinResponse, Joined, NewUser, NodeInfo,
     NodeState, call,
@@ -149,22 +150,31 @@ impl Auth {
                 self.remove_predecessor(id, *succession, removal).await?;
             }
         }
+        let device = match &request.kind {
+            JoinKind::User { device } => device.clone(),
+            JoinKind::Node { .. } => String::new(),
+        };
         let spend = RootCommand::SpendToken {
             token: id,
             secret,
             key,
             node: joining_node(request.kind, &root.cluster_view()?.nodes),
         };
-        let (node, subject, days) = match root.propose(spend).await? {
-            RootOutput::Joined(node) => (Some(node), Subject::Node(node), NODE_DAYS),
-            RootOutput::User(user) => (
-                None,
-                Subject::user(&user.name, &user.group, user.admin)?,
-                ADMIN_DAYS,
+        let (node, certificate) = match root.propose(spend).await? {
+            RootOutput::Joined(node) => (
+                Some(node),
+                self.sign_node_certificate(&request.request, node, &[])?,
             ),
+            RootOutput::User(user) => {
+                let subject = Subject::user(&user.name, &user.group, user.admin)?;
+                let id = IdentityId::of_key(&key);
+                (
+                    None,
+                    Box::pin(self.sign_for_user(&subject, id, &device, &request.request)).await?,
+                )
+            }
             _ => return Err(Error::failed("unexpected reply to redeeming a token")),
         };
-        let certificate = self.sign_certificate(&request.request, &subject, days, &[])?;
         let view = root.cluster_view()?;
         let ca = self.issuer_of(&certificate)?.to_vec();
         let cluster = view.cluster;

@@ -7,9 +7,10 @@
 //! - `dial_back`: checks a joiner's address; `unfinished_joins`: removes joiners that never start.
 //! - `join_address`: checks the addresses that a joiner gets.
 //! - `succession`: removes the node that a joiner replaces.
-//! - `renew`: renews the certificates of users.
+//! - `renew`: signs and renews the certificates of users, and lists their identities.
 //! - `rotation`, `step_progress`: replace the CA and the keys that depend on it.
 //! - `access_keys`, `key_index`: verify and create access keys.
+//! - `sessions`: temporary credentials; `sign_in`: users of OpenID Connect providers.
 //! - `admin_file`: keeps the first administrator's identity file current.
 //! - `audit`: the log of denials and administrative acts.
 //! - `local_login`: makes an administrator's identity from the data directory.
@@ -29,6 +30,8 @@ pub(crate) mod local_login;
 mod renew;
 pub(crate) mod rotation;
 mod secret_join;
+mod sessions;
+mod sign_in;
 mod step_progress;
 pub(crate) mod succession;
 pub(crate) mod unfinished_joins;

@@ -312,6 +312,7 @@ fn first_credentials(
             },
             created: env.clock.wall(),
             parent: None,
+            identity: None,
         }),
     })
 }

@@ -6,11 +6,14 @@ use crate::boot::first_start::{forget_first_buckets, load_first_buckets};
 use crate::node::Node;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::Result;
-use dfs_core::types::{ClusterId, Credentials, NodeId, SecretKey};
+use dfs_core::types::{ClusterId, Credentials, DfsPath, FileId, NodeId, SecretKey};
 use dfs_env::Env;
 use dfs_env::worker::Runner;
 use dfs_net::{Endpoint, LocalEndpoint};
+use dfs_proto::notification::{Subscription, SubscriptionChange, Webhook};
+use dfs_proto::sign_in::{SignInRequest, SignInResponse};
 use dfs_proto::{CallerInfo, ColdDir};
+use dfs_root::RootCommand;
 use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -74,6 +77,98 @@ impl NodeHandle {
     pub async fn open_key(&self, id: &str) -> Result<(SecretKey, CallerInfo)> {
         let (secret, caller) = self.node.auth.open_access_key(id).await?;
         Ok((secret, self.node.describe(&caller)))
+    }
+
+    /// Takes one step of a sign-in, for the client of a gateway.
+    ///
+    /// # Errors
+    /// `denied` if the provider or the cluster refuses; `unavailable` if either does not respond.
+    pub async fn sign_in(
+        &self,
+        request: SignInRequest,
+        remote: SocketAddr,
+    ) -> Result<SignInResponse> {
+        self.node.auth.sign_in(request, remote).await
+    }
+
+    /// Returns the webhooks, with their secrets.
+    pub fn webhooks(&self) -> Vec<Webhook> {
+        self.node.webhooks()
+    }
+
+    /// Returns the subscriptions of a bucket, without their cursors.
+    ///
+    /// # Errors
+    /// `unavailable` without the root group.
+    pub async fn subscriptions(&self, bucket: FileId) -> Result<Vec<Subscription>> {
+        self.node.subscriptions(Some(bucket)).await
+    }
+
+    /// Returns the subscriptions whose events this node delivers: all, while it leads the root group.
+    ///
+    /// # Errors
+    /// Its replica cannot be read.
+    pub fn subscriptions_to_deliver(&self) -> Result<Vec<Subscription>> {
+        let root = self.node.replicas.leading_root();
+        root.map_or(Ok(Vec::new()), |root| {
+            root.read(|view| dfs_root::subscriptions(view, None))
+        })
+    }
+
+    /// Applies a change of the subscriptions. It checks no permission.
+    ///
+    /// # Errors
+    /// The root group's rejection; `unavailable` without that group.
+    pub async fn change_subscriptions(&self, change: SubscriptionChange) -> Result<()> {
+        let command = RootCommand::ChangeSubscriptions(Box::new(change));
+        self.node.cluster.root_command(command).await.map(drop)
+    }
+
+    /// Records in the audit log that a caller has sent the events of a bucket to these webhooks.
+    pub fn audit_subscriptions(
+        &self,
+        caller: &CallerInfo,
+        remote: SocketAddr,
+        bucket: &DfsPath,
+        webhooks: &[String],
+    ) {
+        let actor = Actor {
+            user: Some(caller.user.clone()),
+            admin: caller.admin,
+            remote: Some(remote),
+            key: caller.key.as_ref().map(|key| key.id.clone()),
+            ..Actor::default()
+        };
+        let action = Action::act(
+            "notification set",
+            serde_json::json!({"webhooks": webhooks}),
+        )
+        .at(bucket);
+        self.node
+            .auth
+            .audit()
+            .record(&Event::new(actor, action, None));
+    }
+
+    /// Returns the reference by which a client of this node reads a subscription's bucket as its author,
+    /// and the caller that it stands for.
+    ///
+    /// # Errors
+    /// `denied` if the author was removed or is disabled.
+    pub async fn author_of(&self, subscription: &Subscription) -> Result<(String, CallerInfo)> {
+        let Subscription {
+            author,
+            is_admin,
+            path,
+            ..
+        } = subscription;
+        let reference = self
+            .node
+            .auth
+            .reader_reference(author, *is_admin, path.clone())
+            .await?;
+        let (_, caller) = self.open_key(&reference).await?;
+        Ok((reference, caller))
     }
 
     /// Records in the audit log that a client of a gateway failed to authenticate with this key.

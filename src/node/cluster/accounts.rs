@@ -7,12 +7,13 @@ use crate::cluster::routing::RoutePage;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Extensions, GroupId};
 use dfs_net::{Account, AdmissionError, Peer};
+use dfs_proto::sign_in::{IdentityId, Provider, Providers};
 use dfs_proto::{Accounts, ClientRequest, HelloResponse, NodeAddress, NodeState, UserAccount};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Cluster {
-    /// Admits nodes and users that have not been removed. A starting node admits no users until it
+    /// Admits nodes, users and identities that are in force. A starting node admits no users until it
     /// has the routes and revocations of the root leader or, failing that, of its peers.
     pub(crate) fn admits(&self, peer: &Peer) -> Result<(), AdmissionError> {
         let view = self.view();
@@ -25,8 +26,9 @@ impl Cluster {
                 _ => Ok(()),
             },
             Peer::User { name, .. } => {
-                if view.cluster.accounts.is_revoked(name) {
-                    return Err(AdmissionError::Denied(user_removed(name)));
+                let user = view.cluster.accounts.user(name);
+                if let Some(why) = user.and_then(|user| exclusion(user, identity_of(peer))) {
+                    return Err(AdmissionError::Denied(why));
                 }
                 if self.views.last_response().is_none() && !self.has_started_without_root() {
                     let why = "this node is starting, and has not reached the root group yet";
@@ -75,7 +77,7 @@ impl Cluster {
     /// Returns the user behind a connection. A node acts as the first administrator.
     ///
     /// # Errors
-    /// `denied` for a removed user and for a peer without a certificate; `unavailable` if the user
+    /// `denied` for a credential that has ended, and a peer without one; `unavailable` if the user
     /// is not in the newest view that this node can get.
     pub(crate) async fn identify(
         &self,
@@ -111,8 +113,23 @@ impl Cluster {
                 Ok(()) => error.hint("try another node"),
             });
         };
-        if user.revoked {
-            return Err(Error::new(Code::Denied, user_removed(name)));
+        let identity = identity_of(peer);
+        if let Some(why) = exclusion(user, identity) {
+            return Err(Error::new(Code::Denied, why));
+        }
+        let mut admin = *admin;
+        let mut short_lived_until = None;
+        if let Some(binding) = user.binding() {
+            self.provider_of(&binding.issuer)?;
+            // The provider may take the role away, so no certificate states it.
+            admin = user.admin && (admin || identity.is_some());
+            if let (Peer::User { expires, .. }, Some(_)) = (peer, identity) {
+                if *expires <= self.env.clock.wall() {
+                    let error = Error::new(Code::Denied, "this sign-in has expired");
+                    return Err(error.hint("run `dfs login --sso` again"));
+                }
+                short_lived_until = Some(*expires);
+            }
         }
         let mut groups = view.cluster.accounts.groups.iter();
         let lock_group = groups.find(|group| group.name == OBJECT_LOCK_GROUP);
@@ -122,11 +139,14 @@ impl Cluster {
             uid: user.uid,
             gid: user.gid,
             groups: user.groups.clone(),
-            admin: *admin,
+            admin,
             certificate_group: group.clone(),
             account,
             limits: user.limits(),
             key: None,
+            session_policy: None,
+            identity,
+            short_lived_until,
             cancellation: Cancellation::default(),
             holder: None,
             issuer: None,
@@ -155,6 +175,27 @@ impl Cluster {
         let user = view.cluster.accounts.user(name);
         user.filter(|user| !user.revoked).cloned().ok_or_else(|| {
             Error::not_found(format!("there is no user {name}")).hint("`dfs user ls` lists them")
+        })
+    }
+
+    /// Returns the OpenID Connect providers of this node's view.
+    pub(crate) fn providers(&self) -> Vec<Provider> {
+        let Providers(all) = self.view().cluster.extensions.get().unwrap_or_default();
+        all
+    }
+
+    /// Returns the provider with this issuer.
+    ///
+    /// # Errors
+    /// `denied` if there is none.
+    pub(crate) fn provider_of(&self, issuer: &str) -> Result<Provider> {
+        let mut all = self.providers().into_iter();
+        all.find(|it| it.issuer == issuer).ok_or_else(|| {
+            let why = format!(
+                "the cluster does not trust the issuer {:.200}",
+                issuer.escape_debug().to_string()
+            );
+            Error::new(Code::Denied, why).hint("an administrator adds it with `dfs sso set`")
         })
     }
 
@@ -200,6 +241,22 @@ impl Cluster {
     }
 }
 
-fn user_removed(name: &str) -> String {
-    format!("user {name} was removed from the cluster")
+/// Returns why a user, or this identity of the user, may send no request; `None`: it may.
+pub(crate) fn exclusion(user: &UserAccount, identity: Option<IdentityId>) -> Option<String> {
+    let name = &user.name;
+    if user.revoked {
+        Some(format!("user {name} was removed from the cluster"))
+    } else if user.is_disabled() {
+        Some(format!("user {name} is disabled"))
+    } else {
+        let id = identity.filter(|id| user.has_revoked(*id))?;
+        Some(format!("identity {id} of user {name} was revoked"))
+    }
+}
+
+fn identity_of(peer: &Peer) -> Option<IdentityId> {
+    match peer {
+        Peer::User { serial, .. } if *serial != 0 => Some(IdentityId::of_serial(*serial)),
+        _ => None,
+    }
 }

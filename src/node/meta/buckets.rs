@@ -169,12 +169,7 @@ impl Meta {
                 "this node does not know the accounts yet",
             ));
         };
-        let peer = Peer::User {
-            name: admin.name.clone(),
-            group: String::new(),
-            admin: true,
-            serial: 0,
-        };
+        let peer = Peer::user(&admin.name, true);
         let caller = self.cluster.identify(&peer, None).await?;
         let op = Op::Administer {
             path: path.clone(),

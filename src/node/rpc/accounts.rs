@@ -1,4 +1,4 @@
-//! Handles the requests about users, groups, join tokens and access keys.
+//! Handles the requests about users, groups, providers, join tokens, identities and access keys.
 
 use crate::auth::access_keys::invalid_key;
 use crate::caller::Caller;
@@ -6,7 +6,8 @@ use crate::node::Node;
 use crate::replica::group::RootGroup;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{Gid, GroupId, Subject};
+use dfs_core::types::{Gid, GroupId, SecretKey, Subject};
+use dfs_proto::sign_in::{Binding, IdentityId, Provider};
 use dfs_proto::{
     AccountRequest, AccountResponse, AccountTable, AdminResponse, CallerInfo, GroupMembers,
     KeyInfo, TokenInfo, call,
@@ -70,6 +71,21 @@ impl Node {
                 self.change_accounts(command).await?;
                 Ok(AccountResponse::KeyRemoved)
             }
+            AccountRequest::Identities { user } => {
+                let user = user.or_else(|| (!caller.admin).then(|| caller.user.clone()));
+                if user.as_ref() != Some(&caller.user) {
+                    caller.ensure_admin("list the identities of another user")?;
+                }
+                (self.auth.identities(user).await).map(AccountResponse::Identities)
+            }
+            AccountRequest::RevokeIdentity { user, id } => {
+                self.revoke_identity(caller, user, id).await?;
+                Ok(AccountResponse::IdentityRevoked)
+            }
+            AccountRequest::CreateSession(new) => {
+                let session = self.auth.create_session(caller, new).await?;
+                Ok(AccountResponse::Session(Box::new(session)))
+            }
             AccountRequest::CheckKey { id, secret } => {
                 let (expected, holder) = self.auth.open_access_key(&id).await?;
                 if secret == expected {
@@ -94,7 +110,71 @@ impl Node {
             admin: caller.admin,
             limits: caller.limits,
             key: (caller.key.as_ref()).map(|key| KeyInfo::new(&caller.user, key)),
+            identity: caller.identity,
+            has_session_policy: caller.session_policy.is_some(),
         }
+    }
+
+    async fn revoke_identity(&self, caller: &Caller, user: String, id: IdentityId) -> Result<()> {
+        caller.admit_key_change(&self.env)?;
+        if user != caller.user {
+            caller.ensure_admin("revoke the identity of another user")?;
+        }
+        // Invented ids would fill the cluster view.
+        if !caller.admin {
+            let listed = self.auth.identities(Some(user.clone())).await?;
+            self.cluster.catch_up_with_root().await?;
+            if listed.iter().all(|it| it.id != id)
+                && !self.cluster.active_user(&user)?.has_revoked(id)
+            {
+                let error = Error::not_found(format!("{user} has no identity {id}"));
+                return Err(error.hint("`dfs identity ls` lists them"));
+            }
+        }
+        let now = self.env.clock.wall();
+        self.change_accounts(RootCommand::RevokeIdentity { user, id, now })
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn bind_user(&self, name: String, binding: Binding) -> Result<AdminResponse> {
+        if !(1..=Binding::SUBJECT_BYTES_MAX).contains(&binding.subject.len()) {
+            let why = format!("a subject has 1 to {} bytes", Binding::SUBJECT_BYTES_MAX);
+            return Err(Error::usage(why));
+        }
+        dfs_web::ensure_private(&binding.issuer)?;
+        let done = format!("{name} now signs in through {}", binding.issuer);
+        self.change_and_say(RootCommand::BindUser { name, binding }, done)
+            .await
+    }
+
+    pub(super) async fn set_provider(&self, provider: Box<Provider>) -> Result<AdminResponse> {
+        self.auth.check_provider(&provider).await?;
+        let done = format!(
+            "the cluster trusts {} as {}",
+            provider.issuer, provider.name
+        );
+        self.change_and_say(RootCommand::SetProvider(provider), done)
+            .await
+    }
+
+    pub(super) async fn list_providers(&self) -> Result<AdminResponse> {
+        self.cluster.catch_up_with_root().await?;
+        let mut providers = self.cluster.providers();
+        for secret in providers.iter_mut().flat_map(|it| &mut it.client_secret) {
+            *secret = SecretKey::new("");
+        }
+        Ok(AdminResponse::Providers(providers))
+    }
+
+    /// Like [`Node::change_accounts`], and responds with a message for the operator.
+    pub(super) async fn change_and_say(
+        &self,
+        command: RootCommand,
+        done: String,
+    ) -> Result<AdminResponse> {
+        self.change_accounts(command).await?;
+        Ok(AdminResponse::Done(done))
     }
 
     async fn list_keys(&self, caller: &Caller, user: Option<String>) -> Result<Vec<KeyInfo>> {

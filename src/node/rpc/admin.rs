@@ -187,6 +187,27 @@ impl Node {
                 let facts = Box::pin(self.diagnose(node)).await?;
                 Ok(AdminResponse::Diagnosis(Box::new(facts)))
             }
+            AdminRequest::SetUserDisabled { name, is_disabled } => {
+                let state = if is_disabled { "disabled" } else { "enabled" };
+                let done = format!("{state} user {name}");
+                self.change_and_say(RootCommand::SetUserDisabled { name, is_disabled }, done)
+                    .await
+            }
+            AdminRequest::BindUser { name, binding } => self.bind_user(name, binding).await,
+            AdminRequest::Providers => self.list_providers().await,
+            AdminRequest::SetProvider(provider) => Box::pin(self.set_provider(provider)).await,
+            AdminRequest::RemoveProvider(name) => {
+                let done = format!("removed provider {name}");
+                self.change_and_say(RootCommand::RemoveProvider(name), done)
+                    .await
+            }
+            AdminRequest::Webhooks => self.list_webhooks().await,
+            AdminRequest::SetWebhook(webhook) => self.set_webhook(webhook).await,
+            AdminRequest::RemoveWebhook(name) => {
+                let done = format!("removed webhook {name}");
+                self.change_and_say(RootCommand::RemoveWebhook(name), done)
+                    .await
+            }
             AdminRequest::RateLimits => self.list_rate_limits().await,
             AdminRequest::AddGroup { name, gid } => self.add_group(name, gid).await,
             AdminRequest::RemoveGroup(gid) => {

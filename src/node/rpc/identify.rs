@@ -90,12 +90,7 @@ impl Node {
                 self.anonymous_caller()
             }
             AccessFor::User(name) => {
-                let peer = Peer::User {
-                    admin: self.cluster.active_user(&name)?.admin,
-                    name,
-                    group: String::new(),
-                    serial: 0,
-                };
+                let peer = Peer::user(&name, self.cluster.active_user(&name)?.admin);
                 self.cluster.identify(&peer, None).await?
             }
         };
@@ -105,12 +100,7 @@ impl Node {
 
     /// All callers without a signature together get one user's share of this node.
     fn anonymous_caller(&self) -> Caller {
-        let peer = Peer::User {
-            name: ANONYMOUS.into(),
-            group: String::new(),
-            admin: false,
-            serial: 0,
-        };
+        let peer = Peer::user(ANONYMOUS, false);
         Caller {
             user: ANONYMOUS.into(),
             uid: Uid::ANONYMOUS,
@@ -122,6 +112,9 @@ impl Node {
             account: self.cluster.endpoint().and_then(|it| it.account(&peer)),
             limits: RateLimits::default(),
             key: None,
+            session_policy: None,
+            identity: None,
+            short_lived_until: None,
             cancellation: Cancellation::default(),
             holder: None,
             is_in_lock_group: false,
@@ -141,6 +134,7 @@ impl Node {
         Scope {
             prefix: DfsPath::root(),
             actions,
+            policy: None,
         }
     }
 

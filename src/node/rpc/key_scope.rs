@@ -30,6 +30,9 @@ pub(super) fn ensure_in_scope(
             Err(denied("the access key is read-only"))
         }
         KeyAccess::Read | KeyAccess::Write => Ok(()),
+        KeyAccess::ReadAll | KeyAccess::WriteAll if caller.session_policy.is_some() => {
+            Err(Reason::from(AccessReason::SessionPolicy).into())
+        }
         KeyAccess::ReadAll => ensure_everywhere(scope, KeyAction::List),
         KeyAccess::WriteAll => ensure_everywhere(scope, KeyAction::Settings),
         KeyAccess::Never(what) => {

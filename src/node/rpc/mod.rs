@@ -33,6 +33,7 @@ mod key_scope;
 mod labels;
 mod locate;
 pub(crate) mod mutate_many;
+mod notifications;
 mod peer;
 mod space;
 mod span;

@@ -258,9 +258,16 @@ impl Node {
             PeerRequest::Renew { request } => Ok(PeerResponse::Renewed(
                 self.auth.sign_node_renewal(from, &request)?,
             )),
-            PeerRequest::RenewUser { subject, request } => {
+            PeerRequest::RenewUser {
+                subject,
+                identity,
+                request,
+            } => {
                 let subject = Subject::parse(&subject)?;
-                let certificate = self.auth.renew_user_as_leader(&subject, &request).await?;
+                let certificate = self
+                    .auth
+                    .renew_user_as_leader(&subject, identity, &request)
+                    .await?;
                 Ok(PeerResponse::Renewed(certificate))
             }
             PeerRequest::RepairStatus => {
@@ -343,6 +350,13 @@ impl Node {
             PeerRequest::Events(query) => {
                 let page = self.status.events_as_leader(query).await?;
                 Ok(PeerResponse::Events(page))
+            }
+            PeerRequest::Identities(user) => {
+                (self.auth.identities_as_leader(user.as_deref()).await)
+                    .map(PeerResponse::Identities)
+            }
+            PeerRequest::Subscriptions(bucket) => {
+                (self.subscriptions_as_leader(bucket).await).map(PeerResponse::Subscriptions)
             }
             PeerRequest::Tokens => {
                 let root = self.replicas.ensure_root_leader()?;

@@ -3,6 +3,7 @@
 
 use crate::status::component::Status;
 use crate::status::health::checks::warning;
+use crate::status::health::webhooks;
 use crate::status::vitals::certificates;
 use crate::status::vitals::lag::Follower;
 use crate::status::vitals::rates::Counters;
@@ -35,6 +36,7 @@ impl Status {
         checks.extend(self.bucket_checks.lock().clone());
         checks.extend(self.gc_check());
         checks.extend(self.divergence_check());
+        checks.extend(self.webhook_checks());
         let followers = self.followers();
         let counters = Counters {
             at: now,
@@ -47,6 +49,15 @@ impl Status {
         checks.extend(vitals.rates.checks(node));
         checks.extend(vitals.lag.checks());
         (checks, vitals.rates.traffic())
+    }
+
+    /// Only the root leader has any, because it delivers the events.
+    fn webhook_checks(&self) -> Vec<HealthCheck> {
+        let root = self.replicas.leading_root();
+        let all = root.and_then(|root| root.read(|view| dfs_root::subscriptions(view, None)).ok());
+        let mut checks = webhooks::checks(&all.unwrap_or_default(), self.env.clock.wall());
+        checks.truncate(REPORTED_MAX);
+        checks
     }
 
     /// Sets the shards that are too large, each with the reason why it cannot be split.

@@ -18,8 +18,10 @@ use crate::admin::{
 use crate::ca::{CaRequest, CaStatus, Reissued};
 use crate::call::table::{ClientCall, calls};
 use crate::client::{ClientRequest, ClientResponse};
+use crate::notification::{Webhook, WebhookInfo};
 use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
+use crate::sign_in::{Binding, IdentityId, IdentityInfo, NewSession, Provider, SessionCredentials};
 use bytes::Bytes;
 use dfs_core::types::{
     CaGeneration, DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, Redundancy, SecretKey, Uid,
@@ -76,6 +78,14 @@ calls! {
     SetUserQuota { user: String, change: QuotaChange } -> String { Done(text) => text }
     SetUser(change: UserChange) -> String { Done(text) => text }
     RemoveUser(name: String) -> String { Done(text) => text }
+    SetUserDisabled { name: String, is_disabled: bool } -> String { Done(text) => text }
+    BindUser { name: String, binding: Binding } -> String { Done(text) => text }
+    Providers -> Vec<Provider> { Providers(providers) => providers }
+    SetProvider(provider: Box<Provider>) -> String { Done(text) => text }
+    RemoveProvider(name: String) -> String { Done(text) => text }
+    Webhooks -> Vec<WebhookInfo> { Webhooks(webhooks) => webhooks }
+    SetWebhook(webhook: Box<Webhook>) -> String { Done(text) => text }
+    RemoveWebhook(name: String) -> String { Done(text) => text }
     RateLimits -> Vec<(Uid, accounts::RateLimits)> { RateLimits(limits) => limits }
     AddGroup { name: String, gid: Option<Gid> } -> Gid { GroupAdded(gid) => gid }
     RemoveGroup(gid: Gid) -> String { Done(text) => text }
@@ -119,5 +129,8 @@ calls! {
     CurrentCa -> CaGeneration { CurrentCa(generation) => generation }
     Reissue(request: Bytes) -> Reissued { Reissued(reissued) => reissued }
     RemoveKey(id: String) -> () { KeyRemoved => () }
+    Identities { user: Option<String> } -> Vec<IdentityInfo> { Identities(all) => all }
+    RevokeIdentity { user: String, id: IdentityId } -> () { IdentityRevoked => () }
+    CreateSession(new: NewSession) -> SessionCredentials { Session(session) => *session }
     CheckKey { id: String, secret: SecretKey } -> CallerInfo { Caller(caller) => *caller }
 }

@@ -3,6 +3,7 @@
 use crate::ca::{CaPeerRequest, CaPeerResponse, CaRequest, CaStatus, Reissued};
 use crate::call::table::{PeerCall, calls};
 use crate::peer::{PeerRequest, PeerResponse};
+use crate::sign_in::IdentityId;
 use bytes::Bytes;
 use dfs_core::types::CaGeneration;
 
@@ -12,7 +13,7 @@ calls! {
     CaPeerResponse in PeerResponse: PeerResponse::Ca(inner) => inner;
 
     ManageCa { request: CaRequest, issuer: CaGeneration } -> CaStatus { Status(status) => *status }
-    ReissueUser { subject: String, request: Bytes, issuer: CaGeneration }
+    ReissueUser { subject: String, identity: IdentityId, request: Bytes, issuer: CaGeneration }
         -> Reissued { Reissued(reissued) => reissued }
     StoreCaStep { view: u64, kek: Option<[u8; 32]>, certificate: Option<Bytes> }
         -> Option<Bytes> { Stored(request) => request }

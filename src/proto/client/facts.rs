@@ -237,6 +237,10 @@ fn of_account(request: &AccountRequest) -> RequestFacts<'static> {
     use KeyAccess::{Read, Write, WriteAll};
     match request {
         R::WhoAmI => admin_query(Read),
+        // Some clients ask for one before every request, so only a denial is audited.
+        R::CreateSession(_) => pathless(CallKind::Other, Read),
+        R::Identities { .. } => admin_query(WriteAll),
+        R::RevokeIdentity { .. } => admin_change(WriteAll),
         R::Groups | R::Keys { .. } | R::CheckKey { .. } => admin_query(WriteAll),
         // The root group rejects a wider key.
         R::CreateKey(_) => admin_change(Write),
@@ -264,6 +268,12 @@ fn of_admin(request: &AdminRequest) -> RequestFacts<'static> {
             TokenRole::User { .. } | TokenRole::Node => admin_change(CERTIFICATE),
         },
         R::AddJoinSecret(_) => admin_change(CERTIFICATE),
+        // The one who chooses the provider can sign in as any of its users.
+        R::SetProvider(_) | R::RemoveProvider(_) | R::BindUser { .. } => {
+            admin_change(Never("change how users sign in"))
+        }
+        // A webhook would go on receiving names after the key has been removed.
+        R::SetWebhook(_) | R::RemoveWebhook(_) => admin_change(Never("change webhooks")),
         R::Ca(CaRequest::Rotate | CaRequest::RotateCompromised { .. } | CaRequest::Finish) => {
             admin_change(Never("rotate the CA"))
         }
@@ -278,6 +288,8 @@ fn of_admin(request: &AdminRequest) -> RequestFacts<'static> {
         | R::Users
         | R::RateLimits
         | R::Tokens
+        | R::Providers
+        | R::Webhooks
         | R::CheckRemove { .. }
         | R::Diagnose(_)
         | R::Recover(RecoveryRequest::Start { dry_run: true, .. })
@@ -289,6 +301,7 @@ fn of_admin(request: &AdminRequest) -> RequestFacts<'static> {
         | R::Scrub { now: true }
         | R::AddUser(_)
         | R::RemoveUser(_)
+        | R::SetUserDisabled { .. }
         | R::SetUser(_)
         | R::SetUserQuota { .. }
         | R::AddGroup { .. }

@@ -46,7 +46,10 @@ pub enum JoinKind {
         /// `None`: the node replaces no other.
         succession: Option<Succession>,
     },
-    User,
+    User {
+        /// The name of the user's machine, for `dfs identity ls`.
+        device: String,
+    },
 }
 
 /// The request of a joining node to replace a dead one.

@@ -84,7 +84,9 @@ mod tests {
             proof: [6; 32],
             enrollment: Some(Enrollment {
                 request: vec![1, 2],
-                kind: JoinKind::User,
+                kind: JoinKind::User {
+                    device: "laptop".into(),
+                },
             }),
         };
         golden::value("join-secret-request", &JoinFrame::Secret(request));

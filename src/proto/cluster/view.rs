@@ -4,6 +4,7 @@
 use crate::accounts::{AccessKey, AccessKeys, RateLimits};
 use crate::cluster::heartbeat::Incarnation;
 use crate::recovery::RecoveryInfo;
+use crate::sign_in::{Binding, Disabled, ExternalAccount, IdentityId, RevokedIdentities};
 use bytes::Bytes;
 use dfs_core::types::{
     ClusterId, ClusterIncarnation, DfsPath, Epoch, Extensions, Gid, NodeId, Redundancy, ShardTime,
@@ -100,7 +101,7 @@ impl AccountTable {
 
     /// Returns the administrator with the lowest uid who has not been removed.
     pub fn first_administrator(&self) -> Option<&UserAccount> {
-        let admins = self.users.iter().filter(|user| user.admin && !user.revoked);
+        let admins = self.users.iter().filter(|user| user.is_local_admin());
         admins.min_by_key(|user| user.uid)
     }
 
@@ -140,9 +141,49 @@ impl UserAccount {
         self.extensions.get().unwrap_or_default()
     }
 
+    /// Returns the provider's account to which the user is bound; `None`: the user is local.
+    pub fn binding(&self) -> Option<Binding> {
+        self.extensions.get()
+    }
+
+    /// Returns whether the user's credentials are suspended.
+    pub fn is_disabled(&self) -> bool {
+        self.extensions.contains::<Disabled>()
+    }
+
+    /// Returns whether this identity of the user was revoked.
+    pub fn has_revoked(&self, id: IdentityId) -> bool {
+        let revoked = self.extensions.get::<RevokedIdentities>();
+        revoked.is_some_and(|all| all.0.iter().any(|(other, _)| *other == id))
+    }
+
+    /// Returns whether the user can manage the cluster now, whatever the state of any provider.
+    pub fn is_local_admin(&self) -> bool {
+        self.admin && !self.revoked && !self.is_disabled() && !self.extensions.contains::<Binding>()
+    }
+
     /// Decodes the user's access keys, oldest first. A removed user has none.
     pub fn access_keys(&self) -> Vec<AccessKey> {
         self.extensions.get::<AccessKeys>().unwrap_or_default().0
+    }
+}
+
+impl ExternalAccount {
+    /// Returns its supplementary groups, sorted, for a user with this primary group.
+    pub fn gids(&self, all: &[GroupAccount], primary: Gid) -> Vec<Gid> {
+        let own = all
+            .iter()
+            .filter(|it| it.gid != primary && self.groups.contains(&it.name));
+        let mut gids = Vec::from_iter(own.map(|it| it.gid));
+        gids.sort_unstable();
+        gids
+    }
+
+    /// Returns whether its user has to be updated. An older token that is still valid must not bring back
+    /// what a newer one has taken away.
+    pub fn changes(&self, user: &UserAccount, gids: &[Gid]) -> bool {
+        let differs = user.groups != gids || user.admin != self.admin;
+        (user.binding()).is_none_or(|old| differs && old.claims_at <= self.binding.claims_at)
     }
 }
 

@@ -1,8 +1,8 @@
 //! Pure: the events that a watch delivers.
 
 use crate::watch::cursor::Cursor;
-use crate::watch::messages::{EntryChange, EventKind};
-use dfs_core::types::{DfsPath, FileId, Timestamp, TxnId};
+use crate::watch::messages::{EntryChange, EventKind, ObjectChange};
+use dfs_core::types::{DfsPath, FileId, Timestamp, TxnId, Uid};
 
 /// One change in a watched tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,6 +13,10 @@ pub struct WatchEvent {
     pub path: DfsPath,
     pub id: FileId,
     pub kind: EventKind,
+    /// The user who made the change.
+    pub author: Uid,
+    /// What it means for the keys of a bucket.
+    pub object: ObjectChange,
     /// The clock of the node that proposed the change.
     pub time: Timestamp,
     /// The same for all events of one change that spans shards.

@@ -4,7 +4,8 @@
 use crate::read::info::NodeAddress;
 use dfs_core::error::WatchEnd;
 use dfs_core::types::{
-    DfsPath, FileId, FileVersion, GroupId, Kind, NameRange, Revision, Timestamp, TxnId,
+    DfsPath, ETag, FileId, FileVersion, GroupId, Kind, NameRange, Revision, S3Checksum, Timestamp,
+    TxnId, Uid,
 };
 use serde::{Deserialize, Serialize};
 
@@ -211,6 +212,44 @@ pub struct EntryChange {
     pub path: DfsPath,
     pub id: FileId,
     pub kind: EventKind,
+    pub author: Uid,
+    pub object: ObjectChange,
+}
+
+/// What a change means for the keys of S3. For a rename it describes the target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObjectChange {
+    /// No key or content has changed.
+    #[default]
+    None,
+    /// The name has this file now.
+    Put(Box<ObjectVersion>),
+    /// The name has no regular file now.
+    Delete,
+    /// Like `Delete`, by a delete marker with this version id; `None`: `null`.
+    DeleteMarker(Option<ETag>),
+    /// The directory's own key, which ends in `/`, was put.
+    PutDirKey,
+    /// That key was deleted.
+    DeleteDirKey,
+    /// Any key below the directory may have come or gone.
+    Tree,
+    /// Two names were exchanged, so any key that starts with either may have changed.
+    Exchange,
+}
+
+/// A file version as of its change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectVersion {
+    pub size: u64,
+    /// `None`: the user may not read the file. `checksum` and `version` are then absent too.
+    pub etag: Option<ETag>,
+    /// `None`: it was not written through S3.
+    pub checksum: Option<S3Checksum>,
+    /// `None`: its id is `null`.
+    pub version: Option<ETag>,
+    /// CopyObject has written it.
+    pub is_copy: bool,
 }
 
 /// What happened to an entry.

@@ -18,9 +18,7 @@
 
 use crate::watch::cursor::Cursor;
 use crate::watch::event::{WatchEvent, join_halves};
-use crate::watch::messages::{
-    Boundary, EntryChange, Item, Pairing, Point, Position, Role, WatchQuery,
-};
+use crate::watch::messages::{Boundary, Item, Pairing, Point, Position, Role, WatchQuery};
 use crate::watch::question::{Answer, Purpose, Question};
 use dfs_core::error::{Error, Reason, Result, WatchEnd};
 use dfs_core::types::{ClusterId, FileId, GroupId, Revision, TxnId};
@@ -459,12 +457,14 @@ impl Sequencer {
             self.streams.insert(shard, Stream::at(start));
         }
         let changes = items.into_iter().filter_map(|item| item.change);
-        let EntryChange { path, id, kind } = changes.reduce(join_halves)?;
+        let change = changes.reduce(join_halves)?;
         Some(WatchEvent {
             cursor: self.cursor(),
-            path,
-            id,
-            kind,
+            path: change.path,
+            id: change.id,
+            kind: change.kind,
+            author: change.author,
+            object: change.object,
             time,
             txn,
         })

@@ -29,6 +29,13 @@ impl RootBatch<'_> {
             let hint = "`dfs user ls` lists them";
             return reject(Code::NotFound, format!("there is no user {name}"), hint);
         };
+        if key.identity.is_some_and(|id| user.account.has_revoked(id)) {
+            return reject(Code::Denied, "this identity was revoked", "log in again");
+        }
+        if user.account.binding().is_some() && key.identity.is_none() && key.parent.is_none() {
+            let why = format!("{name} signs in through a provider, and can have no lasting key");
+            return reject(Code::Denied, why, "give the application a local user");
+        }
         let mut keys = user.account.access_keys();
         if let Some(known) = keys.iter().find(|known| known.id == key.id)
             && known.parent == key.parent
@@ -82,18 +89,9 @@ impl RootBatch<'_> {
             if owner.is_some_and(|name| name != user.account.name) {
                 continue;
             }
-            let mut kept = Vec::new();
-            let mut removed = Vec::new();
-            // A key comes after its parent.
-            for key in user.account.access_keys() {
-                if key.id == id || key.parent.as_ref().is_some_and(|it| removed.contains(it)) {
-                    removed.push(key.id)
-                } else {
-                    kept.push(key)
-                }
-            }
-            if !removed.is_empty() {
-                self.store_access_keys(user, kept);
+            let keys = user.account.access_keys();
+            if keys.iter().any(|key| key.id == id) {
+                self.store_access_keys(user, without(keys, |key| key.id == id));
             }
         }
         Ok(Ok(RootOutput::Nothing))
@@ -103,4 +101,22 @@ impl RootBatch<'_> {
         user.account.extensions.set_or_remove(&AccessKeys(keys));
         self.put_and_bump_view(user_key(&user.account.name), encoded(&user));
     }
+}
+
+/// Returns a user's keys without those that match, and without all that were created with them.
+pub(super) fn without(
+    keys: Vec<AccessKey>,
+    matches: impl Fn(&AccessKey) -> bool,
+) -> Vec<AccessKey> {
+    let mut kept = Vec::new();
+    let mut removed = Vec::new();
+    // A key comes after its parent.
+    for key in keys {
+        if matches(&key) || key.parent.as_ref().is_some_and(|it| removed.contains(it)) {
+            removed.push(key.id)
+        } else {
+            kept.push(key)
+        }
+    }
+    kept
 }

@@ -3,7 +3,11 @@
 //! - `users`: users and groups
 //! - `tokens`: join tokens and ticket keys
 //! - `keys`: access keys
+//! - `identities`: the logins of users, and their revocation
+//! - `providers`: OpenID Connect providers
 
+pub(crate) mod identities;
 mod keys;
+mod providers;
 mod tokens;
 mod users;

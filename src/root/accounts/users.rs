@@ -8,7 +8,8 @@ use crate::read;
 use crate::records::{USER_GROUPS, UserRecord, encoded, key, user_key};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::AUTOMATIC_ID_MIN;
-use dfs_core::types::{Extensions, Gid, QuotaChange, Uid};
+use dfs_core::types::{Extensions, Gid, QuotaChange, Subject, Uid};
+use dfs_proto::sign_in::{Binding, Disabled, ExternalAccount};
 use dfs_proto::{
     AccessKeys, AccountTable, GroupAccount, NewUser, RateLimits, UserAccount, UserChange, UserInfo,
 };
@@ -101,19 +102,56 @@ impl RootBatch<'_> {
             let hint = "`dfs user ls` lists them";
             return reject(Code::NotFound, format!("there is no user {name}"), hint);
         };
-        let mut others = read::users(self.view)?.into_iter().map(|user| user.account);
-        let has_other_admin =
-            others.any(|other| other.admin && !other.revoked && other.name != name);
-        if user.account.admin && !has_other_admin {
-            let why = format!("{name} is the only administrator");
-            return reject(Code::Conflict, why, "add another administrator first");
+        if let Err(rejection) = self.ensure_other_admin(&user.account)? {
+            return Ok(Err(rejection));
         }
         if !user.account.revoked {
+            self.forget_identities(name)?;
             user.account.revoked = true;
             (user.account.extensions).set_or_remove(&AccessKeys::default());
             self.put_and_bump_view(user_key(name), encoded(&user));
         }
         Ok(Ok(RootOutput::Nothing))
+    }
+
+    /// Suspends or resumes a user's credentials, unless the user is the only administrator.
+    pub(crate) fn set_user_disabled(&mut self, name: &str, is_disabled: bool) -> CommandResult {
+        let Some(mut user) = read::user(self.view, name)?.filter(|it| !it.account.revoked) else {
+            let hint = "`dfs user ls` lists them";
+            return reject(Code::NotFound, format!("there is no user {name}"), hint);
+        };
+        if !is_disabled {
+            user.account.extensions.take::<Disabled>();
+        } else if let Err(rejection) = self.ensure_other_admin(&user.account)? {
+            return Ok(Err(rejection));
+        } else {
+            user.account.extensions.set(&Disabled);
+        }
+        self.put_and_bump_view(user_key(name), encoded(&user));
+        Ok(Ok(RootOutput::Nothing))
+    }
+
+    /// Binds a user to an account of a provider (rule 13).
+    pub(crate) fn bind_user(&mut self, name: &str, binding: &Binding) -> CommandResult {
+        let bound = self.edit_accounts()?.bind(name, binding);
+        Ok(bound.map(RootOutput::User))
+    }
+
+    /// Creates or updates the user who is bound to an account of a provider.
+    pub(crate) fn sign_in(&mut self, external: &ExternalAccount) -> CommandResult {
+        let user = self.edit_accounts()?.sign_in(external);
+        Ok(user.map(RootOutput::User))
+    }
+
+    /// The administrators of a provider do not count, because it may be down (rule 13).
+    fn ensure_other_admin(&self, user: &UserAccount) -> Result<Result<()>> {
+        let mut others = read::users(self.view)?.into_iter().map(|it| it.account);
+        if !user.is_local_admin() || others.any(|it| it.is_local_admin() && it.name != user.name) {
+            return Ok(Ok(()));
+        }
+        let why = format!("{} is the only administrator", user.name);
+        let error = Error::new(Code::Conflict, why);
+        Ok(Err(error.hint("add another administrator first")))
     }
 }
 
@@ -165,6 +203,14 @@ impl AccountEditor<'_, '_> {
             return Err(error.hint("`dfs user ls` lists them"));
         };
         let account = &mut user.account;
+        let changes_others = change.groups.len() > 1
+            || !change.add_groups.is_empty()
+            || !change.remove_groups.is_empty();
+        if changes_others && account.binding().is_some() {
+            let why = format!("the supplementary groups of {name} come from a provider");
+            let hint = "change them there, or map them with `dfs sso set`";
+            return Err(Error::new(Code::Conflict, why).hint(hint));
+        }
         if let Some((primary, others)) = self.existing_gids(&change.groups)?.split_first() {
             account.gid = *primary;
             account.groups = others.to_vec();
@@ -210,6 +256,13 @@ impl AccountEditor<'_, '_> {
 
     fn admit(&mut self, name: &str, group: Option<&str>, admin: bool) -> Result<UserInfo> {
         let known = self.find(name)?;
+        if let Some(UserRecord { account, .. }) = &known {
+            if account.binding().is_some() {
+                let why = format!("{name} signs in through a provider");
+                return Err(Error::new(Code::Denied, why).hint("use `dfs login --sso`"));
+            }
+            ensure_enabled(account)?;
+        }
         let gid = match (group, &known) {
             (None, Some(user)) => user.account.gid,
             _ => self.gid_of(group.unwrap_or(name))?,
@@ -223,6 +276,70 @@ impl AccountEditor<'_, '_> {
         user.account.admin |= admin;
         user.certificates += 1;
         Ok(self.store(user))
+    }
+
+    fn bind(&mut self, name: &str, binding: &Binding) -> Result<UserInfo> {
+        let Some(mut user) = self.find(name)? else {
+            let error = Error::not_found(format!("there is no user {name}"));
+            return Err(error.hint("create it with `dfs user create`"));
+        };
+        if let Some(other) = self.find_bound(binding) {
+            if other.account.name == name {
+                return Ok(other.into_info(&self.names));
+            }
+            let why = format!("{} is bound to this account", other.account.name);
+            return Err(Error::new(Code::Exists, why).hint("`dfs user ls --json` shows that"));
+        }
+        let account = &mut user.account;
+        let is_used = user.certificates > 0 || account.admin || !account.access_keys().is_empty();
+        if is_used || account.binding().is_some() {
+            let why = format!("{name} has logged in, has a key, or is bound to another account");
+            return Err(Error::new(Code::Conflict, why).hint("create another user"));
+        }
+        account.extensions.set(binding);
+        Ok(self.store(user))
+    }
+
+    fn sign_in(&mut self, external: &ExternalAccount) -> Result<UserInfo> {
+        let mut user = match self.find_bound(&external.binding) {
+            Some(user) => user,
+            None => self.create_bound(external)?,
+        };
+        let account = &mut user.account;
+        // This rejects a removed user.
+        self.find(&account.name)?;
+        ensure_enabled(account)?;
+        let groups = external.gids(&self.names.groups, account.gid);
+        ensure_few_groups(groups.len())?;
+        if external.changes(account, &groups) {
+            account.groups = groups;
+            account.admin = external.admin;
+            account.extensions.set(&external.binding);
+        }
+        Ok(self.store(user))
+    }
+
+    /// A user may choose a name at the provider, so it must give no rights of an existing user or group.
+    fn create_bound(&mut self, external: &ExternalAccount) -> Result<UserRecord> {
+        let name = &external.name;
+        Subject::user(name, name, false)?;
+        let is_taken = self.users.iter().any(|user| user.account.name == *name);
+        if is_taken || self.find_group(name).is_some() {
+            let why = format!("another user or a group has the name {name}");
+            let hint = format!(
+                "an administrator can choose another with `dfs user bind NAME --subject {:?}`",
+                external.binding.subject
+            );
+            return Err(Error::new(Code::Denied, why).hint(hint));
+        }
+        let gid = self.gid_of(name)?;
+        self.create(name, None, gid)
+    }
+
+    fn find_bound(&self, binding: &Binding) -> Option<UserRecord> {
+        let is_bound =
+            |user: &&UserRecord| user.account.binding().is_some_and(|it| it.is_same(binding));
+        self.users.iter().find(is_bound).cloned()
     }
 
     /// Returns the user of this name. Rejects the name of a removed user.
@@ -348,6 +465,14 @@ impl AccountEditor<'_, '_> {
         }
         user.into_info(&self.names)
     }
+}
+
+fn ensure_enabled(user: &UserAccount) -> Result<()> {
+    if user.is_disabled() {
+        let error = Error::new(Code::Denied, format!("user {} is disabled", user.name));
+        return Err(error.hint("ask an administrator"));
+    }
+    Ok(())
 }
 
 fn ensure_few_groups(supplementary: usize) -> Result<()> {

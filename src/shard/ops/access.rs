@@ -23,7 +23,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::versioning::{rights, tree};
 use dfs_access::policy::Values;
 use dfs_access::{Action, Details, Subject, Target, User};
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::{AccessReason, Reason, Result};
 use dfs_core::types::{ETag, Kind, Precondition, RecursiveStats, Timestamp, Uid};
 use dfs_proto::{Effect, OpOutput};
 
@@ -110,6 +110,9 @@ pub(crate) fn move_away(
     changes_parent: bool,
 ) -> StepResult<()> {
     tree::ensure_writable(caller, location)?;
+    // A session could otherwise move what its policy hides to a key that it may read.
+    let is_unrestricted = caller.user.session_policy().is_none();
+    ensure(caller, is_unrestricted, AccessReason::SessionPolicy.into())?;
     let details = Details {
         changes_dir: changes_parent && entry.kind() == Kind::Dir,
         // A bucket takes its own policy along.

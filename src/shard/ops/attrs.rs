@@ -315,6 +315,10 @@ pub(crate) fn change_dir(
         record.attrs.extensions.take::<ConversionRecord>();
     }
     let old_xattrs = before.attrs.xattrs;
+    let mut object = changelog::objects::dir_key(before.origin, record.origin);
+    if before.origin == record.origin && old_xattrs == record.attrs.xattrs {
+        object = Default::default();
+    }
     if before.inherited() != record.inherited() {
         junctions::before_dir_change(batch, inode)?;
     }
@@ -323,9 +327,10 @@ pub(crate) fn change_dir(
     }
     record.attrs.ctime = caller.wall;
     let id = record.attrs.id;
+    let change = LoggedChange::Attributes;
     let stamp = match &location {
-        Some(location) => changelog::record(batch, caller, id, location, LoggedChange::Attributes),
-        None => changelog::record_root(batch, caller, id, LoggedChange::Attributes)?,
+        Some(location) => changelog::record_object(batch, caller, id, location, change, object),
+        None => changelog::record_root_object(batch, caller, id, change, object)?,
     };
     entries::update_dir(batch, stamp, inode, record)?;
     Ok(true)

@@ -132,7 +132,8 @@ pub(crate) fn create(
     let (inode, record) = new_record(batch, caller, location, changes, origin, rule)?;
     let id = record.attrs.id;
     let created = LoggedChange::Created(Kind::Dir);
-    let stamp = changelog::record(batch, caller, id, location, created);
+    let object = changelog::objects::dir_key(DirOrigin::Implicit, origin);
+    let stamp = changelog::record_object(batch, caller, id, location, created, object);
     if let Some(hidden) = markers::find_dir_at(batch, location)? {
         return name_reuse::recreate(batch, caller, stamp, location, &hidden, record);
     }

@@ -152,7 +152,16 @@ fn apply_half(
         other_kind: outgoing.filter(|_| is_exchange).map(Entry::kind),
         other_end: OtherEnd::Remote(if half.is_target { from } else { to }.to_string()),
     };
-    let stamp = changelog::record_move(batch, caller, subject.id(), &location, change, moved);
+    let object = changelog::objects::arrived(caller, subject);
+    let stamp = changelog::record_move(
+        batch,
+        caller,
+        subject.id(),
+        &location,
+        change,
+        moved,
+        object,
+    );
     let incoming = incoming.map(|entry| entries::with_new_ctime(batch, stamp, &entry));
     let incoming = incoming.transpose()?;
     entries::set(batch, stamp, &location, present.as_ref(), incoming.as_ref())?;

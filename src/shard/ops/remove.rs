@@ -218,7 +218,9 @@ pub(crate) fn discard(
     let effect = Effect::Removed { trash_ms };
     let output = access::output(batch, caller, location, &found.entry, effect)?;
     let id = found.entry.id();
-    let stamp = changelog::record(batch, caller, id, location, LoggedChange::Removed);
+    let object = changelog::objects::departed(batch, &found.entry)?;
+    let stamp =
+        changelog::record_object(batch, caller, id, location, LoggedChange::Removed, object);
     entries::set(batch, stamp, location, Some(&found), None)?;
     if links::after_removal(batch, caller, location, &found.entry)? {
         let effect = Effect::Removed { trash_ms: 0 };
@@ -313,7 +315,9 @@ pub(crate) fn undelete(
         other_kind: None,
         other_end: OtherEnd::Trash,
     };
-    let stamp = changelog::record_move(batch, caller, entry.id(), &location, created, moved);
+    let object = changelog::objects::arrived(caller, entry);
+    let stamp =
+        changelog::record_move(batch, caller, entry.id(), &location, created, moved, object);
     trash::take(batch, &found)?;
     let entry = &entries::with_new_ctime(batch, stamp, entry)?;
     entries::set(batch, stamp, &location, None, Some(entry))?;

@@ -122,7 +122,16 @@ fn move_entry(
         other_kind: exchanged.map(|other| other.entry.kind()),
         other_end: OtherEnd::Local(changelog::guards(source.ancestors())),
     };
-    let stamp = changelog::record_move(batch, caller, moved.entry.id(), &target, change, details);
+    let object = changelog::objects::arrived(caller, &moved.entry);
+    let stamp = changelog::record_move(
+        batch,
+        caller,
+        moved.entry.id(),
+        &target,
+        change,
+        details,
+        object,
+    );
     entries::set_renamed(batch, stamp, &source, Some(moved), None)?;
     link(batch, stamp, &target, existing.as_ref(), &moved.entry)?;
     match existing {

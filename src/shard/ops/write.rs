@@ -375,7 +375,8 @@ impl Writer<'_> {
             links::update(batch, self.caller, location, found, &entry, change)?;
         } else {
             let change = LoggedChange::Created(entry.kind());
-            let stamp = changelog::record(batch, self.caller, id, location, change);
+            let object = changelog::objects::replaced(self.caller, None, &entry);
+            let stamp = changelog::record_object(batch, self.caller, id, location, change, object);
             entries::set(batch, stamp, location, None, Some(&entry))?;
         }
         Ok(output)

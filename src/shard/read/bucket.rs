@@ -18,7 +18,12 @@ impl UserView<'_> {
             policy_action: action,
             ..Details::default()
         };
-        let needed = action.map_or(Action::Administer, |_| Action::ReadSettings);
+        let needed = match action {
+            None => Action::Administer,
+            // The root group stores the notifications, so this read is the decision on their change.
+            Some(PolicyAction::PutBucketNotification) => Action::ChangeSettings,
+            Some(_) => Action::ReadSettings,
+        };
         let dir = self.dir_for(path, needed, details)?;
         let settings = &dir.record.settings;
         let mut info = BucketInfo {

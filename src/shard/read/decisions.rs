@@ -171,7 +171,7 @@ impl<'a> PathAccess<'a> {
         Ok(true)
     }
 
-    /// Returns whether a bucket's policy or S3 ACL covers the subject. For a shared mount, the present
+    /// Returns whether a policy or an S3 ACL covers the subject. For a shared mount, the present
     /// permissions of a snapshot's directories count too, because its kernel cannot check them either.
     pub fn has_policy(&self, subject: Subject<'_>) -> bool {
         let mut states = self
@@ -183,6 +183,7 @@ impl<'a> PathAccess<'a> {
             self.ancestors.have_changed || self.present.is_some_and(|now| now.differs_from(subject))
         };
         states.any(|it| self.target(it).is_under_policy())
+            || self.user.session_policy().is_some()
             || matches!(self.user.role, Role::SharedMount(_)) && has_changed()
     }
 

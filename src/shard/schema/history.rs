@@ -6,6 +6,7 @@ use dfs_access::Permissions;
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Kind, TxnId};
+use dfs_proto::watch::ObjectChange;
 use serde::{Deserialize, Serialize};
 
 /// Follows a [`ChangeRow`] in its value, with a version byte of its own.
@@ -15,6 +16,24 @@ pub struct ChangeDetails {
     pub guards: Vec<Guard>,
     /// Set if the entry was renamed or undeleted.
     pub moved: Option<Moved>,
+    pub object: LoggedObject,
+}
+
+/// What a row means for the keys of S3. A later lookup would see another version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedObject {
+    pub change: ObjectChange,
+    /// Those of a written file, which guard its ETag; `None`: they let everyone read it.
+    pub permissions: Option<Permissions>,
+}
+
+impl From<ObjectChange> for LoggedObject {
+    fn from(change: ObjectChange) -> LoggedObject {
+        LoggedObject {
+            change,
+            permissions: None,
+        }
+    }
 }
 
 /// A directory that some user may not list or search, or that has a policy or an S3 ACL.

@@ -1,9 +1,10 @@
 //! Pure: writes and trims the changelog, which has one row per revision, for watchers.
 
 pub(crate) mod junction_log;
+pub(crate) mod objects;
 
 use crate::schema::command::MaintenanceProgress;
-use crate::schema::history::{ChangeDetails, Guard, Moved};
+use crate::schema::history::{ChangeDetails, Guard, LoggedObject, Moved};
 use crate::schema::keys;
 use crate::schema::records::{ChangeRow, LoggedChange, encode};
 use crate::schema::reject::corrupt_record;
@@ -24,7 +25,7 @@ pub(crate) struct Stamp {
     pub wall: Timestamp,
 }
 
-/// Allocates the next revision and writes its row, for a change of the entry at a location.
+/// Like [`record_object`], for a change that affects no key of S3.
 pub(crate) fn record(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -32,9 +33,25 @@ pub(crate) fn record(
     location: &EntryLocation,
     change: LoggedChange,
 ) -> Stamp {
+    record_object(batch, caller, id, location, change, LoggedObject::default())
+}
+
+/// Allocates the next revision and writes its row, for a change of the entry at a location.
+pub(crate) fn record_object(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    id: FileId,
+    location: &EntryLocation,
+    change: LoggedChange,
+    object: LoggedObject,
+) -> Stamp {
     let guards = guards(location.ancestors());
     let moved = None;
-    let details = ChangeDetails { guards, moved };
+    let details = ChangeDetails {
+        guards,
+        moved,
+        object,
+    };
     write(batch, caller, id, location.path(), change, details)
 }
 
@@ -46,10 +63,15 @@ pub(crate) fn record_move(
     location: &EntryLocation,
     change: LoggedChange,
     moved: Moved,
+    object: LoggedObject,
 ) -> Stamp {
     let guards = guards(location.ancestors());
     let moved = Some(moved);
-    let details = ChangeDetails { guards, moved };
+    let details = ChangeDetails {
+        guards,
+        moved,
+        object,
+    };
     write(batch, caller, id, location.path(), change, details)
 }
 
@@ -60,11 +82,26 @@ pub(crate) fn record_root(
     id: FileId,
     change: LoggedChange,
 ) -> Result<Stamp> {
+    record_root_object(batch, caller, id, change, LoggedObject::default())
+}
+
+/// Like [`record_object`], for the shard's root.
+pub(crate) fn record_root_object(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    id: FileId,
+    change: LoggedChange,
+    object: LoggedObject,
+) -> Result<Stamp> {
     let root = resolve::root_dir(batch)?;
     let mut guards = guards(&root.ancestors);
     guards.retain(|guard| usize::from(guard.depth) < root.depth);
     let moved = None;
-    let details = ChangeDetails { guards, moved };
+    let details = ChangeDetails {
+        guards,
+        moved,
+        object,
+    };
     Ok(write(batch, caller, id, String::new(), change, details))
 }
 

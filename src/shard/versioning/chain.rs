@@ -257,23 +257,25 @@ impl ChainRow {
         }
     }
 
-    /// Removes the row, and with an entry its name. The caller stores or drops the versions.
+    /// Removes the row, and with an entry its name. The caller stores or drops the versions, of which
+    /// `marker` becomes the latest.
     pub fn remove(
         &self,
         batch: &mut WriteBatch<'_>,
         caller: &Caller<'_>,
         location: &EntryLocation,
+        marker: Option<&FileInfo>,
     ) -> Result<()> {
         match self {
             ChainRow::Marker(found) => markers::take(batch, found, location.scope()),
             ChainRow::Entry(found) => {
-                let stamp = changelog::record(
-                    batch,
-                    caller,
-                    found.entry.id(),
-                    location,
-                    LoggedChange::Removed,
-                );
+                let object = match marker {
+                    Some(marker) => changelog::objects::delete_marker(marker),
+                    None => changelog::objects::departed(batch, &found.entry)?,
+                };
+                let id = found.entry.id();
+                let change = LoggedChange::Removed;
+                let stamp = changelog::record_object(batch, caller, id, location, change, object);
                 entries::set(batch, stamp, location, Some(found), None)
             }
         }
@@ -299,7 +301,8 @@ impl ChainRow {
         {
             return Ok(update_entry(batch, caller, location, found, chain)?);
         }
-        self.remove(batch, caller, location)?;
+        let marker = (kind == Kind::DeleteMarker).then_some(&chain.latest);
+        self.remove(batch, caller, location, marker)?;
         if !is_same_file {
             leases::purge(batch, self.entry(), location.parent)?;
         }
@@ -310,14 +313,11 @@ impl ChainRow {
             return reject(Reason::DirExists);
         }
         hidden_dirs::reveal_ancestors(batch, caller, location)?;
-        let stamp = changelog::record(batch, caller, id, location, LoggedChange::Created(kind));
-        Ok(entries::set(
-            batch,
-            stamp,
-            location,
-            None,
-            Some(&chain.into_entry()),
-        )?)
+        let entry = chain.into_entry();
+        let object = changelog::objects::arrived(caller, &entry);
+        let change = LoggedChange::Created(kind);
+        let stamp = changelog::record_object(batch, caller, id, location, change, object);
+        Ok(entries::set(batch, stamp, location, None, Some(&entry))?)
     }
 }
 

@@ -48,7 +48,9 @@ pub(crate) fn hide(
     found: StoredEntry,
 ) -> Result<()> {
     let id = found.entry.id();
-    let stamp = changelog::record(batch, caller, id, location, LoggedChange::Removed);
+    let object = changelog::objects::departed(batch, &found.entry)?;
+    let stamp =
+        changelog::record_object(batch, caller, id, location, LoggedChange::Removed, object);
     entries::set_renamed(batch, stamp, location, Some(&found), None)?;
     insert(batch, caller, location, found.entry)
 }

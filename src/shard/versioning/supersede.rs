@@ -245,7 +245,7 @@ pub(crate) fn add_marker(
     let chain = push(batch, caller, location, previous, new)?;
     if let Some(row) = row {
         batch.usage_log.is_removal = true;
-        row.remove(batch, caller, location)?;
+        row.remove(batch, caller, location, Some(&chain.latest))?;
     }
     markers::insert(batch, location, chain.into_entry())?;
     Ok(etag)

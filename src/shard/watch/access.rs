@@ -5,12 +5,13 @@
 
 use crate::read::decisions::RECORD_STEPS;
 use crate::read::{self, UserView, dir_record};
-use crate::schema::history::Guard;
+use crate::schema::history::{Guard, LoggedObject};
 use crate::schema::keys;
 use crate::schema::records::{Entry, Header, decode};
-use dfs_access::{Action, Ancestors, DirSettings, Permissions, Principal, Subject};
+use dfs_access::{Action, Ancestors, DirSettings, Permissions, Principal, READ, Subject};
 use dfs_core::error::{Reason, Result, WatchEnd};
-use dfs_core::types::{DfsPath, FileId};
+use dfs_core::types::{DfsPath, FileId, KeyAction};
+use dfs_proto::watch::ObjectChange;
 use dfs_store::KeyspaceRead;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -123,6 +124,23 @@ impl<'a> WatchAccess<'a> {
             .borrow_mut()
             .insert(dir, (guards.to_vec(), is_shown));
         Ok(is_shown)
+    }
+
+    /// Returns what the user may know of an object. As in a listing, its digest is for its readers.
+    pub fn shown_object(&self, logged: &LoggedObject) -> ObjectChange {
+        let user = self.seen.user;
+        let is_in_scope =
+            (user.scope.as_ref()).is_none_or(|it| it.actions.contains(KeyAction::Read));
+        let is_open = (logged.permissions.as_ref()).is_none_or(|it| it.admit(user, READ));
+        let mut change = logged.change.clone();
+        if let ObjectChange::Put(object) = &mut change
+            && !(is_in_scope && (user.admin || is_open))
+        {
+            object.etag = None;
+            object.checksum = None;
+            object.version = None;
+        }
+        change
     }
 
     /// Returns the ancestors of a change in a directory, and how many of them the shard has now.

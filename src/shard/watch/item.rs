@@ -6,8 +6,10 @@ use crate::schema::history::{ChangeDetails, Guard, Moved, OtherEnd};
 use crate::schema::records::{ChangeRow, LoggedChange};
 use crate::watch::access::WatchAccess;
 use dfs_core::error::{Result, WatchEnd};
-use dfs_core::types::{DfsPath, FileId, Kind};
-use dfs_proto::watch::{Boundary, EntryChange, EventKind, Item, Pairing, Relation, WatchScope};
+use dfs_core::types::{DfsPath, FileId, Kind, Uid};
+use dfs_proto::watch::{
+    Boundary, EntryChange, EventKind, Item, ObjectChange, Pairing, Relation, WatchScope,
+};
 
 /// One user's watch of one shard, while that shard has one path.
 pub(super) struct Watcher<'a> {
@@ -25,7 +27,13 @@ struct End {
 
 impl End {
     fn change(self, id: FileId, kind: EventKind) -> Option<EntryChange> {
-        self.shown.map(|path| EntryChange { path, id, kind })
+        self.shown.map(|path| EntryChange {
+            path,
+            id,
+            kind,
+            author: Uid::default(),
+            object: ObjectChange::None,
+        })
     }
 }
 
@@ -46,6 +54,27 @@ impl<'a> Watcher<'a> {
 
     /// Sets the change, the pairing and the boundary of a row's item.
     pub fn describe(
+        &self,
+        row: &ChangeRow,
+        details: &ChangeDetails,
+        item: &mut Item,
+    ) -> Result<()> {
+        self.describe_entry(row, details, item)?;
+        if let Some(change) = &mut item.change {
+            change.author = row.user;
+            change.object = match (&row.change, &details.object.change) {
+                (LoggedChange::Exchanged { .. }, _) => ObjectChange::Exchange,
+                // The watcher sees only the source of this rename.
+                (_, ObjectChange::Put(_)) if change.kind == EventKind::Remove => {
+                    ObjectChange::Delete
+                }
+                _ => self.access.shown_object(&details.object),
+            };
+        }
+        Ok(())
+    }
+
+    fn describe_entry(
         &self,
         row: &ChangeRow,
         details: &ChangeDetails,

@@ -1,12 +1,12 @@
 //! Runs the S3 gateway and the HTTP API inside `dfs serve`.
 
-use super::conversion::local_client_options;
 use super::first_start::create_buckets;
+use super::local_client::local_client_options;
 use dfs_client::{CallerInfo, Client, ClientTls, MemoryPool};
 use dfs_core::config::cluster::Setting;
 use dfs_core::config::{Congestion, GatewayConfig, Memory, ServerConfig};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, SecretKey};
+use dfs_core::types::{DfsPath, FileId, SecretKey};
 use dfs_env::Env;
 use dfs_env::real::limits::spare_open_files;
 use dfs_gateway_s3::S3Options;
@@ -14,6 +14,8 @@ use dfs_gateway_server::bucket::Cors;
 use dfs_gateway_server::expiry::run_on_schedule;
 use dfs_gateway_server::{Gateway, Listener, LocalNode, Tls};
 use dfs_node::NodeHandle;
+use dfs_proto::notification::{Subscription, SubscriptionChange};
+use dfs_proto::sign_in::{SignInRequest, SignInResponse};
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -190,6 +192,36 @@ impl LocalNode for Local {
 
     fn audit_rejection(&self, id: &str, remote: SocketAddr) {
         self.0.audit_rejection(id, remote);
+    }
+
+    fn sign_in(
+        &self,
+        request: SignInRequest,
+        remote: SocketAddr,
+    ) -> BoxFuture<'_, Result<SignInResponse>> {
+        Box::pin(self.0.sign_in(request, remote))
+    }
+
+    fn subscriptions(&self, bucket: FileId) -> BoxFuture<'_, Result<Vec<Subscription>>> {
+        Box::pin(self.0.subscriptions(bucket))
+    }
+
+    fn subscribe<'a>(
+        &'a self,
+        (caller, remote): (&'a CallerInfo, SocketAddr),
+        (bucket, path): (FileId, &'a DfsPath),
+        subscriptions: Vec<Subscription>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let webhooks = Vec::from_iter(subscriptions.iter().map(|it| it.key.webhook.clone()));
+            let change = SubscriptionChange::Configure {
+                bucket,
+                subscriptions,
+            };
+            self.0.change_subscriptions(change).await?;
+            self.0.audit_subscriptions(caller, remote, path, &webhooks);
+            Ok(())
+        })
     }
 
     fn setting(&self, setting: Setting) -> u64 {

@@ -1,10 +1,11 @@
 //! `dfs serve`: runs a node with the given settings, prints the ready line, and stops the node on a
 //! signal.
 
-mod conversion;
 mod first_start;
 mod gateways;
+mod local_client;
 mod systemd;
+mod workers;
 
 use crate::args::paths;
 use crate::output::error::Outcome;
@@ -203,10 +204,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         let ready = || show_ready(cx, &ready);
         let env = node.env();
         let node = Arc::new(node);
-        let converting = conversion::convert_cold_files(&node, congestion);
+        let working = workers::run(&node, congestion);
         tokio::select! {
             served = gateways.serve(&env, node, ready, stop) => served,
-            () = converting => unreachable!("the worker is never done"),
+            _ = working => unreachable!("the workers are never done"),
         }
     };
     let serving = dfs_node::serve(cx.env.clone(), settings, run, stop_starting);

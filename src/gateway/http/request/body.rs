@@ -105,7 +105,12 @@ pub(crate) struct JsonBody<T> {
 
 impl<T: DeserializeOwned> JsonBody<T> {
     /// Reads and parses the body. A large one counts against the quota of the key's user.
-    pub(crate) async fn read(mut content: Content, key: &Key) -> Reply<Self> {
+    pub(crate) async fn read(content: Content, key: &Key) -> Reply<Self> {
+        Self::read_for(content, Some(key)).await
+    }
+
+    /// Like [`JsonBody::read`]. Without a key, only a body that needs no share of memory is read.
+    pub(crate) async fn read_for(mut content: Content, key: Option<&Key>) -> Reply<Self> {
         let limit = content.size.unwrap_or(JSON_BYTES_MAX);
         if limit > JSON_BYTES_MAX {
             return Err(too_large());
@@ -118,7 +123,7 @@ impl<T: DeserializeOwned> JsonBody<T> {
             if length > limit {
                 return Err(too_large());
             } else if length > SMALL_JSON_BYTES_MAX && share.is_none() {
-                share = Some(key.reserve(limit).await?);
+                share = Some(key.ok_or_else(too_large)?.reserve(limit).await?);
                 text.reserve_exact(limit as usize - text.len());
             }
             text.extend_from_slice(&bytes);

@@ -75,6 +75,13 @@ impl FromRequestParts<Gateway> for Caller {
             .get::<Peer>()
             .expect("the listener adds it to every request");
         match gateway.authenticate(id, secret).await {
+            Ok(key) if key.caller().has_session_policy => {
+                let error = Error::new(
+                    Code::Denied,
+                    "a session with a policy works only through S3",
+                );
+                Err(error.hint("request a session without one").into())
+            }
             Ok(key) => Ok(Caller::new(key, peer, &parts.headers)),
             Err(error) if error.code == Code::Denied => {
                 gateway.node().audit_rejection(id, peer.remote);

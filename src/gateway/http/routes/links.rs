@@ -70,7 +70,7 @@ pub(super) async fn create_link(
     let now = gateway.env().clock.wall();
     let end = WallTime(now.0.saturating_add(ttl.as_millis() as i64));
     let link = SignedLink {
-        access_key: caller.key.id().to_owned(),
+        access_key: caller.key.reference().to_owned(),
         etag: object.file().etag(),
         expires: caller.key.scope().expires.map_or(end, |it| it.min(end)),
     };

@@ -29,6 +29,7 @@ mod links;
 mod locks;
 mod node;
 mod quotas;
+mod sign_in;
 mod snapshots;
 mod space;
 mod versioning;
@@ -83,6 +84,11 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
         routes!(buckets::create_bucket),
         routes!(buckets::get_bucket_document),
         routes!(buckets::put_bucket_document),
+        routes!(sign_in::list_providers),
+        routes!(sign_in::start_device),
+        routes!(sign_in::poll_device),
+        routes!(sign_in::start_code),
+        routes!(sign_in::redeem_code),
         routes!(keys::whoami),
         routes!(keys::list_keys),
         routes!(keys::create_key),

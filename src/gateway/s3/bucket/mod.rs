@@ -16,6 +16,7 @@ mod encryption;
 mod lifecycle;
 mod list;
 mod manage;
+mod notification;
 mod policy;
 mod settings;
 mod versioning;
@@ -32,6 +33,9 @@ pub(crate) use lifecycle::{
 };
 pub(crate) use list::list_buckets;
 pub(crate) use manage::{create_bucket, delete_bucket, head_bucket};
+pub(crate) use notification::{
+    get_bucket_notification_configuration, listen, put_bucket_notification_configuration,
+};
 pub(crate) use policy::{
     delete_bucket_policy, delete_public_access_block, get_bucket_policy, get_bucket_policy_status,
     get_public_access_block, put_bucket_policy, put_public_access_block,

@@ -54,7 +54,7 @@ impl Exchange {
         self.failure.lock().take()
     }
 
-    pub(super) fn authenticated(&self) {
+    pub(crate) fn authenticated(&self) {
         self.is_authenticated.store(true, Ordering::Relaxed);
     }
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use dfs_client::access::Action;
 use dfs_client::types::{DfsPath, PolicyAction};
-use dfs_client::{Code, RequestContext};
+use dfs_client::{AccessReason, Code, RequestContext, key_id};
 use dfs_gateway_server::{Key as AccessKey, Peer};
 use http::header::CONTENT_LENGTH;
-use http::{HeaderMap, HeaderValue, Method, Uri};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::host::{S3Host, VirtualHost};
@@ -21,13 +21,18 @@ use super::rewrite::Verified;
 use super::{anonymous, operations, xml};
 use crate::acl;
 use crate::context::{Context, Shared, not_public};
-use crate::error::{by_code, not_implemented};
+use crate::error::{by_code, custom, not_implemented};
 use crate::headers::encryption;
 
 /// Supplies the secret of an access key, and gives each admitted request its [`Context`]. The node
 /// that serves a path checks the permissions.
 #[derive(Clone)]
 pub(crate) struct Access(pub(crate) Arc<Shared>);
+
+tokio::task_local! {
+    /// The session of the request that s3s is serving. s3s asks for a secret by the id alone.
+    static SESSION: Option<Arc<AccessKey>>;
+}
 
 /// A request without its body.
 struct Head<'a> {
@@ -39,8 +44,65 @@ struct Head<'a> {
 }
 
 impl Access {
+    /// Runs the handling of a request that claims to be signed with this id, and has this token.
+    pub(crate) async fn with_session<T>(
+        &self,
+        id: Option<&str>,
+        token: Option<&str>,
+        handling: impl Future<Output = S3Result<T>>,
+    ) -> S3Result<T> {
+        let session = match (id, token.filter(|it| !it.is_empty())) {
+            (Some(id), token) if key_id::is_session(id) => {
+                let reference = key_id::session_reference(id, token.unwrap_or_default());
+                let found = self.0.gateway.key(&reference).await;
+                Some(found.map_err(|error| match error.code {
+                    Code::Denied if !error.is(AccessReason::SessionExpired.into()) => {
+                        // The cause may name the key or the user, and the signature is not verified yet.
+                        let why = "the session token is missing or not valid, or the credential that it comes from has ended";
+                        custom("InvalidToken", StatusCode::FORBIDDEN, why)
+                    }
+                    _ => by_code(&error),
+                })?)
+            }
+            (Some(_), Some(_)) => {
+                let why = "this access key has no session token; unset AWS_SESSION_TOKEN";
+                return Err(custom("InvalidToken", StatusCode::FORBIDDEN, why));
+            }
+            _ => None,
+        };
+        SESSION.scope(session, handling).await
+    }
+
+    /// Returns the context of a signed request for MinIO's ListenBucketNotification.
+    pub(crate) async fn admit_listener(
+        &self,
+        key: Arc<AccessKey>,
+        peer: Peer,
+        path: &S3Path,
+        uri: &Uri,
+        headers: &HeaderMap,
+    ) -> S3Result<Context> {
+        let head = Head {
+            operation: "ListenBucketNotification",
+            method: &Method::GET,
+            path,
+            uri,
+            headers,
+        };
+        self.admit(Some(key), peer, head).await
+    }
+
+    /// Returns an access key, or the session of [`Access::with_session`].
     pub(crate) async fn key(&self, id: &str) -> S3Result<Arc<AccessKey>> {
-        let key = self.0.gateway.key(id).await;
+        if let Ok(Some(session)) = SESSION.try_with(|it| it.clone().filter(|it| it.id() == id)) {
+            return Ok(session);
+        }
+        // In a signature of version 2, an id can have a `/` and so look like the reference of a session.
+        let key = self
+            .0
+            .gateway
+            .key(if key_id::is_valid(id) { id } else { "" })
+            .await;
         key.map_err(|error| match error.code {
             Code::Denied | Code::NotFound | Code::Usage => s3_error!(
                 InvalidAccessKeyId,

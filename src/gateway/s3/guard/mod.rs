@@ -37,5 +37,5 @@ pub(crate) use hooks::{Access, Domains};
 pub(crate) use operations::{XML_BYTES_MAX, is_rename};
 pub(crate) use received::{admit, is_form};
 pub(crate) use rewrite::{SecondPass, Verified};
-pub(crate) use signature::{claimed_key, is_version_2};
+pub(crate) use signature::{claimed_key, is_version_2, take_session_token};
 pub(crate) use xml::{bucket_tags, require_known_elements};

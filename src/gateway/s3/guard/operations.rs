@@ -25,7 +25,8 @@ const RENAME: &str = "renameObject";
 /// The query names of every operation: the SDKs' name for it, and those of presigned URLs.
 /// `response-*` affects only reads of objects, but Bun adds it to every URL.
 const COMMON: &str = "x-id AWSAccessKeyId Expires Signature X-Amz-Algorithm X-Amz-Credential \
-    X-Amz-Date X-Amz-Expires X-Amz-Signature X-Amz-SignedHeaders response-cache-control \
+    X-Amz-Date X-Amz-Expires X-Amz-Security-Token X-Amz-Signature X-Amz-SignedHeaders \
+    response-cache-control \
     response-content-disposition response-content-encoding response-content-language \
     response-content-type response-expires";
 
@@ -72,6 +73,10 @@ fn query_names(operation: &str) -> Option<&'static str> {
         "GetBucketWebsite" => "website",
         "GetBucketOwnershipControls" => "ownershipControls",
         "GetBucketCors" | "PutBucketCors" | "DeleteBucketCors" => "cors",
+        "GetBucketNotificationConfiguration" | "PutBucketNotificationConfiguration" => {
+            "notification"
+        }
+        "ListenBucketNotification" => "events ping prefix suffix",
         "ListObjects" => "delimiter encoding-type marker max-keys prefix",
         "ListObjectsV2" => {
             "list-type continuation-token delimiter encoding-type fetch-owner max-keys prefix \

@@ -87,6 +87,7 @@ fn is_header(name: &str, value: &str) -> bool {
         Some("algorithm" | "credential" | "date" | "expires" | "signature" | "signedheaders") => {
             false
         }
+        Some("security-token") => false,
         // The first pass decodes the body, and would not see these.
         Some("content-sha256" | "decoded-content-length" | "trailer") => false,
         Some("checksum-crc32") => value != signature::EMPTY_CRC32,

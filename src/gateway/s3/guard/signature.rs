@@ -120,6 +120,24 @@ pub(crate) fn claimed_key(headers: &HeaderMap, uri: &Uri) -> Option<String> {
         .1)
 }
 
+/// Returns the session token in the headers or the query of a request. boto3 signs that of a URL with
+/// version 2 as if it were a header, so it becomes one.
+pub(crate) fn take_session_token<B>(request: &mut http::Request<B>) -> Option<String> {
+    const NAME: &str = "x-amz-security-token";
+    if let Some(value) = request.headers().get(NAME) {
+        return Some(String::from_utf8_lossy(value.as_bytes()).into_owned());
+    }
+    let query = Query::of(request.uri());
+    let (_, token) = query
+        .pairs()
+        .find(|(name, _)| name.eq_ignore_ascii_case(NAME))?;
+    let token = token.to_owned();
+    if let (true, Ok(value)) = (query.has("Signature"), token.parse()) {
+        request.headers_mut().insert(NAME, value);
+    }
+    Some(token)
+}
+
 fn is_amz(name: &str) -> bool {
     name.starts_with("x-amz-")
 }

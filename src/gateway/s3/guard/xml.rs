@@ -96,6 +96,10 @@ pub(super) fn outline(operation: &str) -> Option<(&'static str, &'static str)> {
         "PutBucketCors" => ("CORSConfiguration", "CORSRule"),
         "PutBucketEncryption" => ("ServerSideEncryptionConfiguration", "Rule"),
         "PutBucketLifecycleConfiguration" => ("LifecycleConfiguration", "Rule"),
+        "PutBucketNotificationConfiguration" => (
+            "NotificationConfiguration",
+            "CloudFunctionConfiguration EventBridgeConfiguration QueueConfiguration TopicConfiguration",
+        ),
         "PutBucketVersioning" => ("VersioningConfiguration", "MfaDelete Status"),
         "PutObjectLockConfiguration" => ("ObjectLockConfiguration", "ObjectLockEnabled Rule"),
         "PutObjectRetention" => ("Retention", "Mode RetainUntilDate"),

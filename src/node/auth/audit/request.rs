@@ -280,6 +280,14 @@ fn account(request: &AccountRequest) -> Action {
         }
         // The command line and the HTTP API send only an id that they have found in the list.
         AccountRequest::RemoveKey(id) => Action::act("key rm", json!({"key": id})),
+        AccountRequest::Identities { user } => {
+            Action::new("identity ls").with(json!({"user": user}))
+        }
+        AccountRequest::RevokeIdentity { user, id } => Action::act(
+            "identity revoke",
+            json!({"user": user, "identity": id.to_string()}),
+        ),
+        AccountRequest::CreateSession(_) => Action::new("session create"),
         AccountRequest::CheckKey { id, .. } => Action::new("key check").claiming(id),
     }
 }
@@ -398,6 +406,30 @@ fn administration(request: &AdminRequest) -> Action {
         R::Control(request) => control(request),
         R::CheckRemove { .. } => named("node remove"),
         R::Users | R::RateLimits => named("user ls"),
+        R::SetUserDisabled { name, is_disabled } => act(
+            if *is_disabled {
+                "user disable"
+            } else {
+                "user enable"
+            },
+            json!({"user": name}),
+        ),
+        R::BindUser { name, binding } => act(
+            "user bind",
+            json!({"user": name, "issuer": binding.issuer, "subject": binding.subject}),
+        ),
+        R::Providers => named("sso ls"),
+        R::SetProvider(it) => act(
+            "sso set",
+            json!({"provider": it.name, "issuer": it.issuer, "admin_groups": it.admin_groups}),
+        ),
+        R::RemoveProvider(name) => act("sso rm", json!({"provider": name})),
+        R::Webhooks => named("webhook ls"),
+        R::SetWebhook(it) => act(
+            "webhook set",
+            json!({"webhook": it.name, "origin": it.origin()}),
+        ),
+        R::RemoveWebhook(name) => act("webhook rm", json!({"webhook": name})),
         R::Tokens => named("token ls"),
         R::Ring => named("ring show"),
         R::LocateFragments(path) => named("ring locate").at(path),

@@ -8,11 +8,12 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{CaGeneration, Subject, valid_until};
-use dfs_identity::{ADMIN_DAYS, fingerprint, request_key_hash};
+use dfs_identity::{fingerprint, request_key_hash};
 use dfs_proto::ca::{
     CaInfo, CaPeerRequest, CaPeerResponse, CaRequest, CaState, CaStatus, Reissued, Step,
 };
 use dfs_proto::call;
+use dfs_proto::sign_in::IdentityId;
 use dfs_root::CaChange;
 use std::sync::Arc;
 
@@ -38,26 +39,35 @@ impl Auth {
 
     /// Has the new CA certify a new key of the caller, with the rights of the certificate presented.
     pub(crate) async fn reissue_caller(&self, caller: &Caller, request: Bytes) -> Result<Reissued> {
-        let subject = Subject::user(&caller.user, &caller.certificate_group, caller.admin)?;
-        self.reissue_user(&subject, request, caller.issuer.unwrap_or_default())
-            .await
+        let (subject, identity) = self.certificate_of(caller, &request)?;
+        self.reissue_user(
+            &subject,
+            identity,
+            request,
+            caller.issuer.unwrap_or_default(),
+        )
+        .await
     }
 
     /// Has the root leader certify a user's new key, on the strength of a certificate from `issuer`.
     pub(crate) async fn reissue_user(
         &self,
         subject: &Subject,
+        identity: IdentityId,
         request: Bytes,
         issuer: CaGeneration,
     ) -> Result<Reissued> {
         if self.replicas.leading_root().is_some() {
-            return self.reissue_as_leader(subject, &request, issuer).await;
+            return self
+                .reissue_as_leader(subject, identity, &request, issuer)
+                .await;
         }
         let subject = subject.to_string();
         self.cluster
             .call_root_leader(
                 call::ReissueUser {
                     subject,
+                    identity,
                     request,
                     issuer,
                 },
@@ -97,11 +107,15 @@ impl Auth {
             }
             CaPeerRequest::ReissueUser {
                 subject,
+                identity,
                 request,
                 issuer,
             } => {
                 let subject = Subject::parse(&subject)?;
-                CaPeerResponse::Reissued(self.reissue_as_leader(&subject, &request, issuer).await?)
+                CaPeerResponse::Reissued(
+                    self.reissue_as_leader(&subject, identity, &request, issuer)
+                        .await?,
+                )
             }
             CaPeerRequest::StoreCaStep {
                 view,
@@ -189,13 +203,18 @@ impl Auth {
     async fn reissue_as_leader(
         &self,
         subject: &Subject,
+        identity: IdentityId,
         request: &[u8],
         issuer: CaGeneration,
     ) -> Result<Reissued> {
-        self.ensure_active_user(subject).await?;
+        self.replicas
+            .ensure_root_leader()?
+            .raft
+            .read_barrier()
+            .await?;
         let (_, state) = self.newest_ca();
         ensure_may_reissue(&state, issuer, request_key_hash(request)?)?;
-        let certificate = self.sign_certificate(request, subject, ADMIN_DAYS, &[])?;
+        let certificate = self.sign_for_user(subject, identity, "", request).await?;
         let ca = self.issuer_of(&certificate)?;
         let root = self.replicas.ensure_root_leader()?;
         if let Subject::User { name, .. } = subject

@@ -17,6 +17,7 @@ mod paging;
 #[cfg(test)]
 mod tests;
 mod tolerance;
+pub(crate) mod webhooks;
 
 use crate::caller::Caller;
 use crate::status::component::Status;

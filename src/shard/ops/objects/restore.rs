@@ -127,7 +127,8 @@ impl Restorer<'_> {
         }
         hidden_dirs::reveal_ancestors(batch, self.caller, location)?;
         let change = LoggedChange::Created(entry.kind());
-        let stamp = changelog::record(batch, self.caller, id, location, change);
+        let object = changelog::objects::replaced(self.caller, None, &entry);
+        let stamp = changelog::record_object(batch, self.caller, id, location, change, object);
         entries::set(batch, stamp, location, None, Some(&entry))?;
         Ok(output)
     }

@@ -258,7 +258,7 @@ impl Selected<'_> {
             effect,
         };
         if chain.old_versions == 0 {
-            row.remove(batch, caller, location)?;
+            row.remove(batch, caller, location, None)?;
             leases::purge(batch, row.entry(), location.parent)?;
             versions::drop_current(batch, chain.inode, &file, batch.header().time)?;
             return Ok(output);

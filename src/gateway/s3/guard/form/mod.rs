@@ -98,6 +98,11 @@ impl Form {
         Ok(Signature::of(&self.fields)?.map(|it| it.key_id))
     }
 
+    /// Returns the token of the session that the form claims to be signed with.
+    pub(crate) fn session_token(&self) -> Option<&str> {
+        self.fields.get("x-amz-security-token")
+    }
+
     /// Returns whether the form has a signature of version 2.
     pub(crate) fn is_version_2(&self) -> bool {
         matches!(Signature::of(&self.fields), Ok(Some(signature)) if signature.is_v2())

@@ -1,6 +1,7 @@
-// Asks for an access key.
+// Asks for an access key, or leads to a provider.
 
-import { session, signIn } from "../lib/session.js";
+import { request, url } from "../lib/api.js";
+import { leaveFor, session, signIn } from "../lib/session.js";
 import { html, useLayoutEffect, useRef, useState, useStore } from "../lib/ui.js";
 import "../lib/theme.js";
 import { Field } from "../parts/dialog.js";
@@ -15,6 +16,9 @@ export function SignIn() {
   const [{ isBusy, error }, setState] = useState({});
   const form = useRef();
   useLayoutEffect(() => form.current.elements.key.focus(), []);
+  const [providers, setProviders] = useState([]);
+  useLayoutEffect(() => void request("GET", url("sso")).then((it) => setProviders(it.providers), () => {}), []);
+  const leave = (name) => leaveFor(name).catch((error) => setState({ error }));
   function submit(event) {
     event.preventDefault();
     const { key, secret } = Object.fromEntries(new FormData(form.current));
@@ -29,6 +33,7 @@ export function SignIn() {
       <img src="console/logo.svg" alt="" />
       <div><h1>Sign in to dfs</h1><small>${location.host}</small></div>
       ${notice && !error && html`<${Notice} tone="warning">${notice}<//>`}
+      ${providers.map((name) => html`<${Button} type="button" onClick=${() => leave(name)}>Continue with ${name}<//>`)}
       <${Field} label="Access key" name="key" autocomplete="username" required />
       <${Field} label="Secret key" name="secret" type="password" autocomplete="current-password" required />
       <${Failure} error=${error} />
