@@ -7,7 +7,7 @@ x-node: &node
   cap_drop: [ALL]
   restart: unless-stopped
   # A node hands over its leaderships and completes the requests in flight.
-  stop_grace_period: 60s
+  stop_grace_period: 360s
   environment:
     DFS_JOIN: dfs1,dfs2,dfs3
     DFS_JOIN_SECRET_FILE: /run/secrets/join-secret

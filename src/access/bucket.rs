@@ -70,6 +70,11 @@ impl Bucket {
         self.parsed.block
     }
 
+    /// Returns whether S3 ACLs grant nothing in it, because of that block or its ownership controls.
+    pub(crate) fn ignores_acls(&self) -> bool {
+        self.block().ignore_public_acls || self.documents().get(DocumentKind::Ownership).is_some()
+    }
+
     /// Returns the Allow statements that are in force below these ceilings.
     pub(crate) fn allows(&self, ceilings: Ceilings) -> Allows {
         if self.block().restrict_public_buckets || ceilings.forbids_public_access {
@@ -87,7 +92,7 @@ impl Bucket {
     /// Returns whether a public policy or ACL is in force, unless a ceiling forbids it. `path` is in the bucket.
     pub fn is_public(&self, path: &str) -> bool {
         let is_in_force = |kind, is_blocked: bool| !is_blocked && self.author(kind, path).is_some();
-        is_in_force(DocumentKind::Acl, self.block().ignore_public_acls)
+        is_in_force(DocumentKind::Acl, self.ignores_acls())
             || is_in_force(DocumentKind::Policy, self.block().restrict_public_buckets)
                 && self.policy().is_some_and(Policy::is_public)
     }

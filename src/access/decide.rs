@@ -251,7 +251,7 @@ impl Decision<'_> {
 
     fn by_s3_acl(&self) -> Option<Rule> {
         let is_ignored = self.target.ceilings().forbids_public_access
-            || self.buckets.iter().any(|it| it.block().ignore_public_acls);
+            || self.buckets.iter().any(Bucket::ignores_acls);
         if is_ignored || !self.accepts_grants() {
             return None;
         }

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 
 /// The extended attribute with the tags of an object, as `a=1&b=2`.
 pub const TAGS_XATTR: &str = "user.s3.tags";
+/// The only text of [`DocumentKind::Ownership`].
+pub const OWNER_ENFORCED: &str = "BucketOwnerEnforced";
 
 /// The documents of one bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,11 +59,13 @@ pub enum DocumentKind {
     Tags,
     /// The default encryption; its text is `AES256`.
     Encryption,
+    /// The ownership controls, which disable S3 ACLs; their text is [`OWNER_ENFORCED`].
+    Ownership,
 }
 
 impl DocumentKind {
     /// All of them, in order.
-    pub const ALL: [DocumentKind; 7] = [
+    pub const ALL: [DocumentKind; 8] = [
         Self::Policy,
         Self::PublicAccessBlock,
         Self::Acl,
@@ -69,6 +73,7 @@ impl DocumentKind {
         Self::Cors,
         Self::Tags,
         Self::Encryption,
+        Self::Ownership,
     ];
 
     /// Returns its name in URLs and messages.
@@ -81,6 +86,7 @@ impl DocumentKind {
             Self::Cors => "cors",
             Self::Tags => "tags",
             Self::Encryption => "encryption",
+            Self::Ownership => "ownership",
         }
     }
 
@@ -94,6 +100,7 @@ impl DocumentKind {
             Self::Cors => PolicyAction::GetBucketCORS,
             Self::Tags => PolicyAction::GetBucketTagging,
             Self::Encryption => PolicyAction::GetEncryptionConfiguration,
+            Self::Ownership => PolicyAction::GetBucketOwnershipControls,
         }
     }
 
@@ -108,6 +115,7 @@ impl DocumentKind {
             Self::Cors => PolicyAction::PutBucketCORS,
             Self::Tags => PolicyAction::PutBucketTagging,
             Self::Encryption => PolicyAction::PutEncryptionConfiguration,
+            Self::Ownership => PolicyAction::PutBucketOwnershipControls,
         }
     }
 
@@ -139,6 +147,8 @@ impl DocumentKind {
             Self::Tags => tags::parse(text).map(drop),
             Self::Encryption if text == "AES256" => Ok(()),
             Self::Encryption => Err(Error::usage("the only encryption is AES256")),
+            Self::Ownership if text == OWNER_ENFORCED => Ok(()),
+            Self::Ownership => Err(Error::usage("the only ownership is BucketOwnerEnforced")),
         }
     }
 

@@ -49,7 +49,8 @@ pub use bucket::Bucket;
 pub use decide::decide;
 pub use dfs_core::types::Ceilings;
 pub use documents::{
-    CannedAcl, Document, DocumentKind, Documents, PublicAccessBlock, PublicObject, TAGS_XATTR,
+    CannedAcl, Document, DocumentKind, Documents, OWNER_ENFORCED, PublicAccessBlock, PublicObject,
+    TAGS_XATTR,
 };
 pub use history::{HeldByAdmin, Superseded, mode_within};
 pub use moves::MoveEnd;

@@ -63,6 +63,8 @@ pub(crate) fn session_allows(
         Action::List if is_directory => on_bucket(PolicyAction::ListAllMyBuckets),
         _ if is_directory => return false,
         Action::Create | Action::SetXattrs if is_bucket => on_bucket(PolicyAction::CreateBucket),
+        // Through S3, this is asked only for dropping the settings of a bucket along with it.
+        Action::Administer if is_bucket => on_bucket(PolicyAction::DeleteBucket),
         _ => query.effect_on(action).map_or(Effect::Undecided, |it| it.1),
     };
     matches!(effect, Effect::Allow(_))

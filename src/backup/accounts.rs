@@ -3,11 +3,12 @@
 
 use crate::format::{BackupAccounts, BackupGroup, BackupUser, Manifest};
 use dfs_client::admin::{self, NewUser, UserChange};
+use dfs_client::sign_in::Binding;
 use dfs_client::{Client, OpIds, QuotaSubject};
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::AUTOMATIC_ID_MIN;
-use dfs_core::types::{DfsPath, Gid, QuotaChange, ReadLevel};
+use dfs_core::types::{DfsPath, Gid, QuotaChange, ReadLevel, WallTime};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 
@@ -31,6 +32,8 @@ pub(crate) async fn read_accounts(client: &Client) -> Result<BackupAccounts> {
             removed: user.revoked,
             requests_per_second: limits.requests_per_second,
             bytes_per_second: limits.bytes_per_second,
+            disabled: user.disabled,
+            account: user.binding.map(|it| (it.issuer, it.subject)),
         });
     }
     for quota in client.fs().user_quotas(None).await? {
@@ -67,7 +70,8 @@ pub(crate) async fn read_accounts(client: &Client) -> Result<BackupAccounts> {
 }
 
 /// Adds the users and groups of a backup to the cluster, and applies its settings. Users get their
-/// groups and rate limits, but no credentials and no administrator's rights. Safe to repeat.
+/// groups, rate limits and accounts of providers, but no credentials and no administrator's rights. A
+/// user who is disabled in the backup or in the cluster stays so. Safe to repeat.
 ///
 /// Returns the errors of the settings that the cluster has rejected.
 ///
@@ -147,15 +151,10 @@ fn describe_changes(wanted: &BackupAccounts, present: &BackupAccounts) -> Vec<St
         changes.push(format!("create group {}", group.name));
     }
     for user in &wanted.users {
-        // A restore neither grants nor revokes an administrator's rights.
-        let restored = |admin| BackupUser {
-            admin,
-            ..user.clone()
-        };
         let action = match present.users.iter().find(|other| other.uid == user.uid) {
             None if user.removed => "reserve the id of removed",
             None => "create",
-            Some(other) if other.removed || *other == restored(other.admin) => continue,
+            Some(other) if other.removed || *other == merged(user, other) => continue,
             Some(_) if !user.removed => "update",
             Some(other) if other.admin => continue,
             Some(_) => "remove",
@@ -173,6 +172,24 @@ fn describe_changes(wanted: &BackupAccounts, present: &BackupAccounts) -> Vec<St
         }
     }
     changes
+}
+
+/// Returns what a restore makes of a user that the cluster has. It gives no access that was taken away
+/// since, and leaves administrators and the groups from a provider as they are.
+fn merged(wanted: &BackupUser, present: &BackupUser) -> BackupUser {
+    let groups_of = if present.account.is_some() {
+        present
+    } else {
+        wanted
+    };
+    BackupUser {
+        admin: present.admin,
+        disabled: present.disabled || wanted.disabled && !present.admin,
+        account: present.account.clone().or(wanted.account.clone()),
+        group: groups_of.group.clone(),
+        groups: groups_of.groups.clone(),
+        ..wanted.clone()
+    }
 }
 
 /// Returns the groups to create, in the order of their ids.
@@ -270,6 +287,7 @@ async fn restore_user(
     present: &BackupAccounts,
 ) -> Result<()> {
     let existing = present.users.iter().find(|other| other.uid == user.uid);
+    let user = &existing.map_or(user.clone(), |other| merged(user, other));
     if existing.is_some_and(|other| other.removed || other == user) {
         return Ok(());
     }
@@ -288,17 +306,41 @@ async fn restore_user(
         };
         client.admin().call(admin::AddUser(new_user)).await?;
     }
-    if !user.removed {
-        let change = UserChange {
-            name,
-            groups,
-            requests_per_second: Some(user.requests_per_second),
-            bytes_per_second: Some(user.bytes_per_second),
-            ..UserChange::default()
+    if user.removed {
+        if existing.is_none_or(|other| !other.admin) {
+            client.admin().call(admin::RemoveUser(name)).await?;
+        }
+        return Ok(());
+    }
+    if user.disabled {
+        let disable = admin::SetUserDisabled {
+            name: name.clone(),
+            is_disabled: true,
         };
-        client.admin().call(admin::SetUser(change)).await?;
-    } else if existing.is_none_or(|other| !other.admin) {
-        client.admin().call(admin::RemoveUser(name)).await?;
+        client.admin().call(disable).await?;
+    }
+    let is_bound = existing.is_some_and(|other| other.account.is_some());
+    if is_bound {
+        groups.clear();
+    }
+    let change = UserChange {
+        name: name.clone(),
+        groups,
+        requests_per_second: Some(user.requests_per_second),
+        bytes_per_second: Some(user.bytes_per_second),
+        ..UserChange::default()
+    };
+    client.admin().call(admin::SetUser(change)).await?;
+    if let Some((issuer, subject)) = user.account.clone().filter(|_| !is_bound) {
+        let binding = Binding {
+            issuer,
+            subject,
+            claims_at: WallTime(0),
+        };
+        client
+            .admin()
+            .call(admin::BindUser { name, binding })
+            .await?;
     }
     Ok(())
 }

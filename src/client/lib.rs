@@ -184,7 +184,7 @@ pub use handle::{Follow, Refreshed};
 pub use local::{names, remove_part_files};
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
 pub use mirror::{MirrorOptions, MirrorReport, PARTIAL_SUFFIX};
-pub use object::{KeyPage, MultipartRef};
+pub use object::{KeyPage, ListedBucket, MultipartRef};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use rpc::mutate::op_status_hint;
 pub use snapshot::by_time::{PastPath, PathHistory};

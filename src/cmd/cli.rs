@@ -5,7 +5,7 @@ use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::watch;
 use crate::webhook;
-use crate::{accounts, admin, attrs, backup, fs, lock, mount, snapshot, tools};
+use crate::{accounts, admin, attrs, backup, bucket, fs, lock, mount, snapshot, tools};
 use clap::{CommandFactory, Parser, Subcommand};
 
 const EXAMPLES: &str = "\
@@ -92,6 +92,7 @@ pub enum Verb {
     Gc(admin::gc::Args),
     Df(admin::df::Args),
     Upload(admin::upload::Args),
+    Bucket(bucket::Args),
     Lifecycle(admin::lifecycle::Args),
     Ca(accounts::ca::Args),
     Token(accounts::token::Args),
@@ -170,6 +171,7 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Gc(args) => admin::gc::run(args, cx).await,
         Verb::Df(args) => admin::df::run(args, cx).await,
         Verb::Upload(args) => admin::upload::run(args, cx).await,
+        Verb::Bucket(args) => bucket::run(args, cx).await,
         Verb::Lifecycle(args) => admin::lifecycle::run(args, cx).await,
         Verb::Ca(args) => accounts::ca::run(args, cx).await,
         Verb::Token(args) => accounts::token::run(args, cx).await,

@@ -7,6 +7,7 @@
 //! - `fs/`, `attrs/`, `admin/`, `accounts/`, `tools/`: the verbs for files, for their attributes,
 //!   for the cluster, for users, and for the command line.
 //! - `backup/`: the verbs for backups.
+//! - `bucket/`: the verbs for S3 buckets.
 //! - `lock/`: the verbs for locks, and the supervision of a command that runs under one.
 //! - `mount/`: the verb that mounts a directory, also as a daemon and for `/etc/fstab`.
 //! - `snapshot/`: the verbs for snapshots and their schedules.
@@ -23,6 +24,7 @@ mod admin;
 mod args;
 mod attrs;
 mod backup;
+mod bucket;
 mod cli;
 mod fs;
 mod help;

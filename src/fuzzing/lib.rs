@@ -6,7 +6,7 @@
 //! input. A target that promises more asserts it.
 //!
 //! The targets are in `wire` and `chunk` (network messages), `state` and `root` (replicated commands
-//! and records), `watch`, `find`, `versioning`, `policy`, `backup`, `s3_request`, `disk` (files of a node) and `text` (identities, certificates, access keys,
+//! and records), `watch`, `find`, `versioning`, `policy`, `backup`, `s3_request`, `sign_in`, `disk` (files of a node) and `text` (identities, certificates, access keys,
 //! settings and names). `samples`, `scan`, `sharing` and `keyspace` support them.
 
 mod backup;
@@ -22,6 +22,7 @@ mod s3_request;
 mod samples;
 mod scan;
 mod sharing;
+mod sign_in;
 mod snapshots;
 mod space;
 mod state;
@@ -109,6 +110,8 @@ pub const TARGETS: &[Target] = &[
         2_000,
     ),
     target("access_key", text::access_key, text::access_keys, 2_000),
+    target("session", sign_in::session, sign_in::sessions, 2_000),
+    target("web_token", sign_in::web_token, sign_in::web_tokens, 2_000),
     target("watch", watch::watch, watch::watches, 2_000),
     target(
         "find",

@@ -3,6 +3,7 @@
 use crate::keyspace::MemoryKeyspace;
 use crate::samples::{USER, node};
 use crate::sharing::account_commands;
+use crate::sign_in::sign_in_commands;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::types::{ClusterId, Epoch, NodeId, ShardTime, WallTime};
@@ -128,6 +129,7 @@ pub(crate) fn root_commands() -> Vec<Vec<u8>> {
         time: ShardTime(9),
         command,
     };
-    let entries = commands.into_iter().chain(account_commands()).map(entry);
+    let entries = commands.into_iter().chain(account_commands());
+    let entries = entries.chain(sign_in_commands()).map(entry);
     entries.map(|entry| codec::encode(&entry)).collect()
 }

@@ -59,6 +59,9 @@ pub(crate) fn s3_requests() -> Vec<Vec<u8>> {
          authorization: AWS4-HMAC-SHA256 Credential=KEY/1, SignedHeaders=host, Signature=0\n\n\
          3\r\nabc\r\n0\r\nx-amz-checksum-crc32:NSRBwg==\r\n\r\n"
             .to_owned(),
+        "POST /?RoleArn=a AssumeRole\n\nDurationSeconds=900&Policy=%7B%22Statement%22:\
+         {\"Effect\":\"Allow\",\"Action\":\"s3:*\",\"Resource\":\"*\"}}"
+            .to_owned(),
     ];
     for request in &requests {
         assert!(fuzz_request(request.as_bytes()), "{request}");

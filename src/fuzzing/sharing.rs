@@ -12,6 +12,7 @@ use dfs_proto::delegation::{
     DelegationMode, DelegationRequest, DelegationResponse, HolderId, TreeValidator,
 };
 use dfs_proto::load::TopQuery;
+use dfs_proto::watch::ObjectChange;
 use dfs_proto::watch::{
     Boundary, ChangePage, EntryChange, EventKind, Item, Pairing, Point, Position, Role, WatchQuery,
     WatchRequest, WatchResponse, WatchScope,
@@ -107,6 +108,7 @@ pub(crate) fn access_key() -> AccessKey {
         },
         created: WallTime(5),
         parent: None,
+        identity: None,
     }
 }
 
@@ -269,6 +271,8 @@ pub(crate) fn change_page() -> ChangePage {
                 path: path("/d/b"),
                 id,
                 kind,
+                author: dfs_core::types::Uid(7),
+                object: ObjectChange::DeleteMarker(None),
             }),
             pairing,
             leaves: Vec::new(),

@@ -11,7 +11,8 @@
 //! | `access` | verdicts with their rules, and what is public |
 //! | `error` | a failure |
 //! | [`name_range`] | the part of a directory that a shard has |
-//! | `transfer`, `xattr` | downloads, trees and syncs; extended attributes and bucket documents |
+//! | `transfer`, `xattr` | downloads, trees and syncs; extended attributes |
+//! | `bucket` | buckets, their documents and their lifecycle runs |
 //! | [`admin`] | the administrative verbs |
 //! | `rescue` | a mount's rescue copies |
 //! | `view` | defines the JSON form of a wire type |
@@ -24,6 +25,7 @@ mod access;
 pub mod admin;
 pub mod backup;
 pub mod batch;
+mod bucket;
 mod change;
 mod cluster;
 mod diff;
@@ -45,13 +47,18 @@ mod xattr;
 pub use access::{
     AccessJson, PublicActionJson, PublicEntryJson, PublicPageJson, RuleJson, VerdictJson,
 };
+pub use bucket::{
+    BucketDetailsJson, BucketDocumentJson, BucketJson, BucketsJson, LifecycleRunJson,
+};
 pub use change::{Applied, ChangedJson, OpResultJson, OpStatusJson, OutputJson, PutJson};
 pub use cluster::cluster_event::{ClusterEventJson, ClusterEventsJson};
 pub use cluster::key::{CallerJson, KeyJson, KeysJson, LinkJson};
 pub use cluster::ready::{
     DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson,
 };
-pub use cluster::space::quota::{OwnerUsageJson, QuotasJson};
+pub use cluster::space::quota::{
+    OwnerUsageJson, QuotaChangeJson, QuotasJson, parse_bytes_limit, parse_entries_limit,
+};
 pub use cluster::space::{DfJson, DuJson, RedundancySpaceJson};
 pub use cluster::status::{LoadHistoryJson, StatusJson, name_range};
 pub use diff::{DiffFrame, MirrorJson, RollbackJson, SnapshotChangeJson};
@@ -70,4 +77,4 @@ pub use snapshot::{
 pub use timestamp::{Time, time};
 pub use transfer::{GetJson, ImportJson, SyncChangeJson, SyncJson, TreeJson};
 pub use values::text;
-pub use xattr::{BucketDocumentJson, BucketsJson, LifecycleRunJson, XattrJson, XattrsJson};
+pub use xattr::{XattrJson, XattrsJson};

@@ -1,9 +1,8 @@
-//! Pure: the JSON forms of extended attributes, and of the bucket documents that they hold.
+//! Pure: the JSON forms of extended attributes.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use dfs_core::types::DfsPath;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use serde::Serialize;
 
 /// The extended attributes of an entry.
 #[derive(Serialize)]
@@ -29,37 +28,4 @@ impl<'a> XattrJson<'a> {
             value_base64: BASE64_STANDARD.encode(value),
         }
     }
-}
-
-/// Where the buckets are.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Buckets)]
-pub struct BucketsJson {
-    pub directory: String,
-}
-
-/// A document that configures a bucket.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = BucketDocument)]
-pub struct BucketDocumentJson {
-    /// The JSON that `aws s3api` takes for it, as a string. Null: the bucket has none.
-    #[serde(deserialize_with = "Option::deserialize")]
-    #[schema(required = true)]
-    pub text: Option<String>,
-}
-
-/// What a run of lifecycle rules has done, or a dry run would do.
-#[derive(Serialize)]
-pub struct LifecycleRunJson {
-    /// As it was given.
-    pub bucket: String,
-    pub dry_run: bool,
-    pub expired: u64,
-    pub erased_versions: u64,
-    pub erased_markers: u64,
-    pub aborted_uploads: u64,
-    /// Versions that are due, but locked.
-    pub retained: u64,
-    pub failed: u64,
 }

@@ -8,6 +8,7 @@ mod redundancies;
 mod rotation;
 mod settings;
 mod shard_count;
+mod sign_in;
 mod successors;
 mod user_shards;
 

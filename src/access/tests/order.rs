@@ -137,6 +137,7 @@ fn a_scope_binds_an_administrator_and_no_allow_widens_it() {
     key.scope = Some(Scope {
         prefix: DfsPath::parse("/b/in").unwrap(),
         actions: KeyActions::default().with(KeyAction::Write),
+        policy: None,
     });
     for (path, action, denial) in [
         ("/b/in/f", A::Lookup, None),

@@ -32,6 +32,7 @@ fn a_key_does_not_reach_the_snapshots_of_a_directory_above_its_prefix() {
     key.scope = Some(Scope {
         prefix: DfsPath::parse("/b").unwrap(),
         actions: KeyActions::ALL,
+        policy: None,
     });
     let ancestors = in_bucket(0o755, &DirSettings::default());
     let mut target = Target::new("/b/f", &ancestors, Subject::Name);

@@ -164,6 +164,11 @@ pub struct BackupUser {
     /// The rates that each node allows; 0: unlimited.
     pub requests_per_second: u64,
     pub bytes_per_second: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disabled: bool,
+    /// The issuer and the subject of the account with which the user signs in; `None`: a local user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<(String, String)>,
 }
 
 /// A group of users.

@@ -62,7 +62,7 @@ impl<'a> Fs<'a> {
         self.send_and_report(change).await
     }
 
-    pub(super) fn send_and_report(
+    pub(crate) fn send_and_report(
         self,
         mut change: ChangeRequest,
     ) -> BoxFuture<'a, Result<Vec<Result<ChangeReport>>>> {

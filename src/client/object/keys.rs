@@ -1,92 +1,13 @@
-//! The changes of buckets and keys that move no content. Each is one operation of one shard, and
+//! The changes of keys that move no content. Each is one operation of one shard, and
 //! takes effect at most once. All fail like [`Fs::change`](crate::Fs::change).
 
-use crate::api::options::OpIds;
 use crate::client::Objects;
-use crate::rpc::change::ChangeRequest;
 use dfs_access::CannedAcl;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{
-    DfsPath, ETag, Policy, Precondition, Replacement, VersionId, Versioning, Xattrs,
-};
-use dfs_proto::{
-    AttrChanges, Effect, NewPublicAcl, ObjectOp, ObjectStep, Op, OpOutput, VersionStep, XattrChange,
-};
-
-/// The mode of the directory of all buckets: all users may create one, and remove only their own.
-const BUCKET_DIR_MODE: u16 = 0o1777;
-/// The mode of a new bucket, which is private.
-const BUCKET_MODE: u16 = 0o700;
+use dfs_core::types::{DfsPath, ETag, Precondition, Replacement, VersionId, Xattrs};
+use dfs_proto::{Effect, NewPublicAcl, ObjectOp, ObjectStep, Op, OpOutput, VersionStep};
 
 impl Objects<'_> {
-    /// Creates the directory of all buckets with its ancestors, unless it exists.
-    pub async fn create_bucket_dir(self, dir: &DfsPath) -> Result<()> {
-        let made = self
-            .client
-            .fs()
-            .mkdir(dir, BUCKET_DIR_MODE, true, &OpIds::Automatic);
-        made.await.map(drop)
-    }
-
-    /// Creates a bucket that only the caller can use, and sets its versioning in the same step.
-    ///
-    /// # Errors
-    /// `exists`; [`Reason::NoSuchAncestor`] without the directory of all buckets.
-    pub async fn create_bucket(
-        self,
-        bucket: &DfsPath,
-        xattrs: Xattrs,
-        versioning: Option<Versioning>,
-    ) -> Result<()> {
-        let mkdir = Op::Mkdir {
-            path: bucket.clone(),
-            parents: false,
-            attrs: AttrChanges {
-                xattrs: Some(Box::new(XattrChange::Replace(xattrs))),
-                ..AttrChanges::mode(BUCKET_MODE)
-            },
-            posix: None,
-        };
-        if versioning.is_none() {
-            return self
-                .client
-                .fs()
-                .change(mkdir, &OpIds::Automatic)
-                .await
-                .map(drop);
-        }
-        let set = Op::SetPolicy {
-            path: bucket.clone(),
-            set: Box::new(Policy {
-                versioning,
-                ..Policy::default()
-            }),
-            reset: false,
-        };
-        let change = ChangeRequest {
-            atomic: true,
-            ..ChangeRequest::new(vec![mkdir, set])
-        };
-        let error = match self.rpc.send(&change).await {
-            Ok(sent) => sent.cause_of_abort().map(|(_, error)| error.clone()),
-            Err(error) => Some(error),
-        };
-        error.map_or(Ok(()), |error| Err(error.at(bucket)))
-    }
-
-    /// Moves a bucket to the trash, in the same step that finds it without keys.
-    ///
-    /// # Errors
-    /// `not_empty`; `not_found`.
-    pub async fn delete_bucket(self, bucket: &DfsPath) -> Result<()> {
-        let op = ObjectOp::new(bucket, bucket, ObjectStep::DeleteBucket);
-        self.client
-            .fs()
-            .change(op.into(), &OpIds::Automatic)
-            .await
-            .map(drop)
-    }
-
     /// Moves an object to the trash or adds a delete marker, or erases one `version`. Returns `None`
     /// if there is no such object or version; `precondition` is then not checked.
     ///

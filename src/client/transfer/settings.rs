@@ -117,6 +117,7 @@ impl SettingKind {
         Self::Document(DocumentKind::Encryption),
         Self::Document(DocumentKind::Lifecycle),
         Self::Document(DocumentKind::Acl),
+        Self::Document(DocumentKind::Ownership),
         // Its Deny statements could forbid setting the others.
         Self::Document(DocumentKind::Policy),
         // It could forbid setting a public ACL or policy.
@@ -142,6 +143,7 @@ impl SettingKind {
             Self::Document(DocumentKind::Cors) => "CORS rules",
             Self::Document(DocumentKind::Tags) => "bucket tags",
             Self::Document(DocumentKind::Encryption) => "default encryption",
+            Self::Document(DocumentKind::Ownership) => "ownership controls",
         }
     }
 }

@@ -88,13 +88,14 @@ impl Keep {
 
     /// Returns what the copy of a directory does about one of its settings.
     pub(crate) fn setting(self, kind: SettingKind) -> SettingRule {
-        use DocumentKind::{Acl, Cors, Encryption, Lifecycle, Policy, PublicAccessBlock, Tags};
+        use DocumentKind::{Acl, Cors, Encryption, Lifecycle, Ownership, Policy};
+        use DocumentKind::{PublicAccessBlock, Tags};
         use SettingKind::{Ceilings, Compression, DefaultRetention, Document, ObjectLock};
         use SettingKind::{Quota, Redundancy, Schedules, StoragePolicy, Versioning};
         use SettingRule::{Add, Leave, Match};
         let [restore, rollback, mirror] = match kind {
             StoragePolicy | Redundancy | Compression => [Add, Match, Match],
-            Document(Policy | PublicAccessBlock | Acl) => [Add, Match, Match],
+            Document(Policy | PublicAccessBlock | Acl | Ownership) => [Add, Match, Match],
             Document(Cors | Tags | Encryption) => [Add, Match, Match],
             // A rollback lifts no limit that an administrator has set since.
             Ceilings | Quota => [Add, Add, Match],

@@ -1,9 +1,8 @@
 //! `dfs lifecycle`: applies the lifecycle rules of a bucket now.
 
+use crate::args::bucket::BucketOperand;
 use crate::output::error::{Denials, Outcome, print_note};
 use crate::support::context::Context;
-use dfs_client::location::without_scheme;
-use dfs_core::types::{DfsPath, Name};
 use dfs_gateway_server::expiry::{Report, Run};
 use dfs_json::LifecycleRunJson;
 
@@ -16,7 +15,8 @@ dfs lifecycle run logs";
 
 /// Apply the lifecycle rules of an S3 bucket now
 ///
-/// The rules are set through S3 or in the console. The gateways apply them about hourly.
+/// The rules are set with `dfs bucket set`, through S3 or in the console. The gateways apply them
+/// about hourly.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -31,8 +31,8 @@ enum Verb {
     /// the author of the rules may delete. Ages follow the cluster's clock.
     #[command(after_help = EXAMPLES)]
     Run {
-        /// The name of a bucket in /s3, s3://BUCKET, or the path of its directory
-        bucket: String,
+        #[command(flatten)]
+        bucket: BucketOperand,
         /// Only count what is due; -v also names each key and version
         #[arg(short = 'n', long)]
         dry_run: bool,
@@ -41,19 +41,8 @@ enum Verb {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let Verb::Run { bucket, dry_run } = args.verb;
-    let bucket = match bucket.strip_prefix("s3://") {
-        Some(name) => name.trim_end_matches('/').to_owned(),
-        None => without_scheme(&bucket)?.to_owned(),
-    };
-    let path = if bucket.starts_with('/') {
-        DfsPath::parse(&bucket)?
-    } else {
-        cx.config
-            .server
-            .gateway
-            .buckets()
-            .join(&Name::parse(&bucket)?)?
-    };
+    let path = bucket.path(&cx.config)?;
+    let bucket = bucket.text()?.to_owned();
     let client = cx.connect().await?;
     let mut run = Run::start(&client, &path, dry_run).await?;
     if cx.verbose() {

@@ -1,9 +1,10 @@
 //! Arguments that several verbs share, and how they are interpreted:
 //! - flags: `globals`, `transfer`, `etag`;
-//! - sources and targets: `operands`, `paths`, `sources`, `targets`;
+//! - sources and targets: `bucket`, `operands`, `paths`, `sources`, `targets`;
 //! - attributes: `mode`, `owner`;
 //! - the errors for arguments that do not parse: `usage`.
 
+pub(crate) mod bucket;
 pub(crate) mod etag;
 pub(crate) mod globals;
 pub(crate) mod lock_token;

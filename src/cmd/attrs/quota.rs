@@ -7,10 +7,9 @@ use crate::output::quota::{excess_notes, render_quotas};
 use crate::support::context::Context;
 use clap::Subcommand;
 use dfs_client::{Client, QuotaInfo, QuotaSubject};
-use dfs_core::config::units::parse_size;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Quota, QuotaChange};
-use dfs_json::QuotasJson;
+use dfs_json::{QuotasJson, parse_bytes_limit, parse_entries_limit};
 
 const SET_EXAMPLES: &str = "\
 # Limit a directory or bucket to 100 GiB and a million entries
@@ -56,10 +55,10 @@ enum QuotaVerb {
     #[command(after_help = SET_EXAMPLES)]
     Set {
         /// Limit on the total size, or `none`
-        #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+        #[arg(long, value_name = "SIZE", value_parser = parse_bytes_limit)]
         bytes: Option<Limit>,
         /// Limit on the number of files and directories, or `none`
-        #[arg(long, value_name = "N", value_parser = parse_entries)]
+        #[arg(long, value_name = "N", value_parser = parse_entries_limit)]
         entries: Option<Limit>,
         #[command(flatten)]
         op: OpFlag,
@@ -187,16 +186,4 @@ async fn get(subject: &QuotaSubject, client: &Client) -> Result<Vec<QuotaInfo>> 
         QuotaSubject::Dir(path) => client.fs().quotas(path).await,
         QuotaSubject::User(name) => client.fs().user_quotas(Some(name.clone())).await,
     }
-}
-
-fn parse_bytes(text: &str) -> Result<Limit> {
-    (text != "none")
-        .then(|| parse_size(text))
-        .transpose()
-        .map_err(|error| error.hint("write a size such as 100GiB, or `none`"))
-}
-
-fn parse_entries(text: &str) -> Result<Limit> {
-    let limit = (text != "none").then(|| text.parse()).transpose();
-    limit.map_err(|_| Error::usage("expected a number, or `none`"))
 }

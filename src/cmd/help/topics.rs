@@ -20,7 +20,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         &["versions", "restore", "undelete", "retention"],
     ),
     ("Data protection", &["snapshot", "backup", "mirror"]),
-    ("Sharing", &["lock", "unlock", "watch", "webhook"]),
+    ("Sharing", &["lock", "unlock", "watch"]),
     (
         "Cluster",
         &[
@@ -28,10 +28,8 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "explain", "fsck", "scrub", "repair", "recover",
         ],
     ),
-    (
-        "Space",
-        &["df", "quota", "ceiling", "upload", "lifecycle", "gc"],
-    ),
+    ("Space", &["df", "quota", "ceiling", "upload", "gc"]),
+    ("S3", &["bucket", "lifecycle", "webhook"]),
     (
         "Users",
         &[

@@ -59,7 +59,8 @@ actions! {
         CreateBucket DeleteBucket PutBucketAcl PutBucketTagging PutBucketCORS
         PutBucketPolicy DeleteBucketPolicy PutBucketPublicAccessBlock PutEncryptionConfiguration
         PutBucketVersioning PutLifecycleConfiguration PutBucketObjectLockConfiguration
-        PutBucketNotification ListAllMyBuckets;
+        PutBucketNotification ListAllMyBuckets
+        PutBucketOwnershipControls;
 }
 
 impl PolicyAction {

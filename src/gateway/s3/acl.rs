@@ -4,11 +4,11 @@
 use dfs_client::Setting;
 use dfs_client::access::CannedAcl;
 use dfs_client::types::{Uid, Xattrs};
-use http::HeaderMap;
-use s3s::{S3Result, dto, s3_error};
+use http::{HeaderMap, StatusCode};
+use s3s::{S3Error, S3Result, dto, s3_error};
 
 use crate::context::{Context, Shared};
-use crate::error::not_implemented;
+use crate::error::{custom, not_implemented};
 
 /// The grantee of `public-read` and `public-read-write`.
 const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
@@ -16,6 +16,8 @@ const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
 /// The attribute in which a multipart upload keeps the header until it is completed.
 const UPLOAD_XATTR: &str = "user.s3.x-amz-acl";
+/// The missing feature of a request for `ObjectWriter` or `BucketOwnerPreferred`.
+pub(crate) const OTHER_OWNERSHIPS: &str = "an ownership other than BucketOwnerEnforced";
 
 /// Returns the ACL of this name.
 pub(crate) fn named(name: &[u8]) -> Option<CannedAcl> {
@@ -25,6 +27,14 @@ pub(crate) fn named(name: &[u8]) -> Option<CannedAcl> {
 /// Returns the ACL that the headers of a write ask for.
 pub(crate) fn of_headers(headers: &HeaderMap) -> Option<CannedAcl> {
     named(headers.get("x-amz-acl")?.as_bytes())
+}
+
+/// Returns whether the headers of a write give any access to others than the bucket's owner.
+pub(crate) fn is_asked_for(headers: &HeaderMap) -> bool {
+    let has_grant = headers
+        .keys()
+        .any(|name| name.as_str().starts_with("x-amz-grant-"));
+    has_grant || of_headers(headers).is_some()
 }
 
 /// Stores an ACL among the attributes of a multipart upload.
@@ -50,6 +60,28 @@ pub(crate) fn require_public_writes(shared: &Shared) -> S3Result<()> {
     ))
 }
 
+/// Returns the error for an ACL in a bucket with ownership controls. The shards would ignore it.
+pub(crate) fn disabled() -> S3Error {
+    let text = "the bucket does not allow ACLs, because its ownership is BucketOwnerEnforced; \
+        use a bucket policy, or DeleteBucketOwnershipControls";
+    custom(
+        "AccessControlListNotSupported",
+        StatusCode::BAD_REQUEST,
+        text,
+    )
+}
+
+/// Returns the error for a bucket that would have both an ACL and ownership controls.
+pub(crate) fn beside_ownership() -> S3Error {
+    let text = "a bucket with the ownership BucketOwnerEnforced must have the ACL private; \
+        use a bucket policy instead of its ACL";
+    custom(
+        "InvalidBucketAclWithObjectOwnership",
+        StatusCode::BAD_REQUEST,
+        text,
+    )
+}
+
 /// Returns the owner and the grants of a bucket or object.
 pub(crate) fn describe(
     cx: &Context,
@@ -66,7 +98,8 @@ pub(crate) fn describe(
         }),
         permission: Some(dto::Permission::from_static(permission)),
     };
-    let owner = cx.owner(uid);
+    let owner = cx.object_owner(uid);
+    let acl = acl.filter(|_| cx.enforced_owner.is_none());
     let mut grants = Vec::new();
     for &(permission, group) in group_grants(acl) {
         let who = dto::Owner::default();

@@ -82,6 +82,8 @@ pub(crate) struct Context {
     pub(crate) action: PolicyAction,
     /// The rules of the request's bucket.
     pub(crate) lifecycle: Option<Arc<Lifecycle>>,
+    /// The owner of that bucket, if its ownership is `BucketOwnerEnforced`.
+    pub(crate) enforced_owner: Option<Uid>,
     pub(crate) peer: Peer,
     pub(crate) shared: Arc<Shared>,
 }
@@ -210,6 +212,11 @@ impl Context {
             display_name: Some(name.clone()),
             id: Some(id),
         }
+    }
+
+    /// Describes the owner of an object whose file belongs to `uid`.
+    pub(crate) fn object_owner(&self, uid: Uid) -> dto::Owner {
+        self.owner(self.enforced_owner.unwrap_or(uid))
     }
 
     /// Opens the current or a given version of the object at a key that is no marker.

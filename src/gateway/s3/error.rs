@@ -56,7 +56,7 @@ pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
             return custom("KeyConflict", StatusCode::CONFLICT, at(&error, &text));
         }
         R::IsDir | R::DirExists => {
-            let text = format!("it is a directory; {A_BESIDE_A_B}");
+            let text = format!("it is a directory; {A_BESIDE_A_B}. {HIDDEN_KEYS}");
             return custom("KeyConflict", StatusCode::CONFLICT, at(&error, &text));
         }
         R::NotEmpty { .. } => (
@@ -116,11 +116,17 @@ pub(crate) fn of_versioning(why: VersioningReason, path: impl std::fmt::Display)
             S::InvalidRequest,
             Some("PutObjectLockConfiguration enables it"),
         ),
-        V::ObjectLockIsPermanent
-        | V::SetByAncestor
-        | V::DefaultsConflict
-        | V::NotVersioned
-        | V::NoPlaceForVersion => (S::InvalidBucketState, None),
+        // Terraform's AWS provider destroys such a bucket only if it finds this sentence.
+        V::ObjectLockIsPermanent => (
+            S::InvalidBucketState,
+            Some(
+                "An Object Lock configuration is present on this bucket, so the versioning state \
+                 cannot be changed",
+            ),
+        ),
+        V::SetByAncestor | V::DefaultsConflict | V::NotVersioned | V::NoPlaceForVersion => {
+            (S::InvalidBucketState, None)
+        }
         V::InvalidRetention => (S::InvalidArgument, None),
         V::MustCopy | V::NameHasVersions | V::WouldOpenHistory => {
             (S::InvalidRequest, Some("use CopyObject and DeleteObject"))
@@ -141,6 +147,8 @@ pub(crate) fn of_versioning(why: VersioningReason, path: impl std::fmt::Display)
 }
 
 const A_BESIDE_A_B: &str = "the keys `a` and `a/b` cannot both exist, so delete one of them";
+const HIDDEN_KEYS: &str = "If no key is listed below it, versions, delete markers or unfinished \
+    uploads hold the name; ListObjectVersions and ListMultipartUploads show them";
 
 /// Translates an error for which S3 has no exact name.
 pub(crate) fn by_code(error: &Error) -> S3Error {

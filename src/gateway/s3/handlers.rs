@@ -143,6 +143,8 @@ operations! {
         -> GetBucketNotificationConfigurationOutput;
     bucket::put_bucket_notification_configuration(PutBucketNotificationConfigurationInput)
         -> PutBucketNotificationConfigurationOutput;
+    bucket::put_bucket_ownership_controls(PutBucketOwnershipControlsInput) -> PutBucketOwnershipControlsOutput;
+    bucket::delete_bucket_ownership_controls(DeleteBucketOwnershipControlsInput) -> DeleteBucketOwnershipControlsOutput;
     bucket::get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput;
     bucket::put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput;
     bucket::delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput;

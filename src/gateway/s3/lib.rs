@@ -11,6 +11,7 @@
 //! | `route` | the requests that s3s does not know: those of STS, and of listeners |
 //! | `sts` | temporary credentials |
 //! | [`events`] | changes as the events of S3 |
+//! | `probes` | the health probes of MinIO |
 //! | `handlers` | leads from each S3 operation to its function |
 //! | `guard/` | rejects what is not implemented or not signed, bounds what s3s buffers, and reads forms |
 //! | `bucket/`, `object/`, `list`, `multipart/` | the operations |
@@ -37,6 +38,7 @@ mod key;
 mod list;
 mod multipart;
 mod object;
+mod probes;
 mod route;
 mod service;
 mod sts;

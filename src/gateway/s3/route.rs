@@ -109,6 +109,7 @@ impl S3Route for Route {
                     &path,
                     &request.uri,
                     &request.headers,
+                    &exchange,
                 );
                 (
                     bucket::listen(admitted.await?, &name, &request.uri).await?,

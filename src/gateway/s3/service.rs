@@ -14,9 +14,12 @@ use s3s::{HttpRequest, HttpResponse, S3Error, S3ErrorCode, S3Result, s3_error};
 use crate::body::Payload;
 use crate::context::Shared;
 use crate::error::{custom, unencodable};
-use crate::guard::{self, Access, Domains, Exchange, Form, SecondPass, XML_BYTES_MAX};
+use crate::guard::{
+    self, Access, Domains, Exchange, Form, RegionalSignature, SecondPass, XML_BYTES_MAX,
+};
 use crate::handlers::Handlers;
 use crate::headers::encryption;
+use crate::probes::Probe;
 use crate::route::{Extension, Route};
 use crate::{list, object, sts};
 
@@ -144,6 +147,7 @@ impl Service {
             encryption::report(&self.shared.gateway, &name, &mut response);
             response.extensions_mut().insert(Operation(name.into()));
         }
+        exchange.count_for_bucket(&mut response);
         response
     }
 
@@ -170,18 +174,29 @@ impl Service {
         let token = guard::take_session_token(&mut request);
         if let Some(id) = guard::claimed_key(request.headers(), request.uri()) {
             exchange.claimed_key.get_or_init(|| id);
+        } else if let Some(probe) = Probe::of(&request, &self.domains) {
+            exchange.operation.get_or_init(|| "HealthProbe".to_owned());
+            return probe.respond(&self.shared.gateway);
         }
         if guard::is_version_2(request.headers(), request.uri()) {
             self.require_version_2()?;
         }
-        let request = guard::admit(request, exchange, self.now_seconds()).await?;
+        let mut request = guard::admit(request, exchange, self.now_seconds()).await?;
         if guard::is_form(request.method(), request.headers()) {
             // Boxed, because few requests get here.
             return Box::pin(self.post_object(request, exchange)).await;
         }
         let id = exchange.claimed_key.get().map(String::as_str);
         let access = Access(self.shared.clone());
-        (access.with_session(id, token.as_deref(), self.dispatch(request, exchange))).await
+        let handling = async {
+            if let Some(signature) = RegionalSignature::of(request.headers(), request.uri()) {
+                let key = access.key(&signature.key_id).await?;
+                // s3s rejects a signature that stays.
+                let _ = Box::pin(signature.replace(&mut request, key.secret())).await;
+            }
+            self.dispatch(request, exchange).await
+        };
+        access.with_session(id, token.as_deref(), handling).await
     }
 
     /// Serves the upload of an HTML form as a PutObject.

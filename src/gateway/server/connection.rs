@@ -185,10 +185,12 @@ impl Connection {
             let close = HeaderValue::from_static("close");
             reply.headers_mut().insert(CONNECTION, close);
         }
+        let bucket = reply.extensions_mut().remove();
         reply.map(|body| {
             BodyInSpan {
                 body,
                 span,
+                bucket,
                 _work: work,
             }
             .boxed_unsync()

@@ -89,6 +89,17 @@ impl Gateway {
         &self.0.stopping
     }
 
+    /// Checks that a load balancer should send requests here.
+    ///
+    /// # Errors
+    /// `unavailable`, with the cause.
+    pub fn ensure_ready(&self) -> Result<()> {
+        if self.0.stopping.is_cancelled() {
+            return Err(Error::unavailable("the node is stopping"));
+        }
+        self.0.node.ensure_ready()
+    }
+
     /// Finds an access key, or a session by its reference. Its client may be used only after the request has proved knowledge of
     /// [`Key::secret`]. The node is asked each time, so the cache never prolongs a key's life.
     ///

@@ -17,7 +17,7 @@
 //! | `request_memory` | each user's memory for bodies that are held as a whole |
 //! | `metrics` | [`Metrics`]: counts connections, requests and bytes |
 //! | `gateway` | [`Gateway`]: finds an access key, and the client that acts for it |
-//! | `bucket/` | the documents that configure a bucket |
+//! | `bucket/` | the documents that configure a bucket, and its metrics |
 //! | `expiry/` | applies lifecycle rules, on a schedule or once |
 //! | `key`, `local_node` | [`Key`] and [`LocalNode`] |
 

@@ -24,8 +24,11 @@ const BACKLOG: u32 = 1_024;
 const EVICTION_INTERVAL: Duration = Duration::from_millis(10);
 /// The pause after a failure to accept, such as a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The time that requests in flight get to finish at shutdown.
-const STOP_GRACE: Duration = Duration::from_secs(10);
+/// The time that requests in flight get to finish at shutdown: 5 GiB, the largest PUT of S3 clients, at
+/// 17 MiB a second. The systemd unit and the Compose file allow a minute more.
+const STOP_GRACE: Duration = Duration::from_secs(300);
+/// How often a stopping node says what it waits for.
+const STOP_NOTE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A bound TCP address. Connections wait in the kernel until [`Listener::serve`] is called.
 pub struct Listener {
@@ -74,7 +77,7 @@ impl Listener {
     }
 
     /// Serves until `stopping` is cancelled. Then closes the port and all idle connections, and waits
-    /// up to 10 s for the requests in flight.
+    /// up to 5 minutes for the requests in flight.
     pub async fn serve(
         self,
         env: &Env,
@@ -87,9 +90,16 @@ impl Listener {
         let accepting = self.accept(env, &handler, &meter, &permits, stopping);
         stopping.run_until_cancelled(accepting).await;
         drop(self.socket);
-        let all_closed = permits.acquire_many(self.connections_max);
-        if timeout(STOP_GRACE, all_closed).await.is_err() {
-            tracing::warn!(address = %self.address, "stopping with HTTP requests in flight");
+        let address = self.address;
+        let draining = async {
+            let all_closed = || permits.acquire_many(self.connections_max);
+            while timeout(STOP_NOTE_INTERVAL, all_closed()).await.is_err() {
+                let requests = self.connections_max as usize - permits.available_permits();
+                tracing::info!(%address, requests, "waiting for requests; a second signal cuts them off");
+            }
+        };
+        if timeout(STOP_GRACE, draining).await.is_err() {
+            tracing::warn!(%address, "stopping with HTTP requests in flight");
         }
     }
 

@@ -1,5 +1,6 @@
 //! Counts the connections, requests and bytes of the gateways.
 
+use crate::bucket::BucketMetrics;
 use dfs_client::MemoryPool;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -7,6 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The label `operation` of a request; a handler puts it into the extensions of its response. It
@@ -28,6 +30,7 @@ pub struct Metrics {
     sent_bytes: Family<[Label; 1], Counter>,
     key_lookups: Family<[Label; 1], Counter>,
     lifecycle: Family<[Label; 1], Counter>,
+    buckets: Arc<BucketMetrics>,
 }
 
 impl Default for Metrics {
@@ -42,13 +45,18 @@ impl Default for Metrics {
             sent_bytes: Family::default(),
             key_lookups: Family::default(),
             lifecycle: Family::default(),
+            buckets: Arc::default(),
         }
     }
 }
 
 impl Metrics {
-    /// Adds the metrics to a scrape, with the current gauges of `memory`.
-    pub fn register(&self, registry: &mut Registry, memory: &MemoryPool) {
+    /// Adds the metrics to a scrape, with the current gauges of `memory`. Only an administrator gets
+    /// those that name buckets.
+    pub fn register(&self, registry: &mut Registry, memory: &MemoryPool, is_admin: bool) {
+        if is_admin {
+            self.buckets.register(registry);
+        }
         memory.register(registry);
         let registry = registry.sub_registry_with_prefix("dfs_gateway");
         registry.register("requests", "Requests served", self.requests.clone());
@@ -63,6 +71,11 @@ impl Metrics {
         registry.register("key_cache_lookups", help, self.key_lookups.clone());
         let help = "Versions and uploads that were due by a lifecycle rule";
         registry.register("lifecycle_actions", help, self.lifecycle.clone());
+    }
+
+    /// Returns the metrics of each bucket.
+    pub fn buckets(&self) -> &Arc<BucketMetrics> {
+        &self.buckets
     }
 
     /// Returns the instruments of the gateway with this name.

@@ -1,5 +1,6 @@
 //! The id of a request, which its response and its lines in the log share.
 
+use crate::bucket::BucketMeter;
 use crate::work::Work;
 use bytes::Bytes;
 use dfs_client::Env;
@@ -9,7 +10,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use tracing::Span;
 
 /// Identifies a request. It is shown as 16 hexadecimal digits.
@@ -45,6 +46,8 @@ impl fmt::Display for RequestId {
 pub(crate) struct BodyInSpan<B> {
     pub(crate) body: B,
     pub(crate) span: Span,
+    /// Counts the bytes; `None`: the request was for no bucket.
+    pub(crate) bucket: Option<BucketMeter>,
     /// The connection supervises the request for as long as this lives.
     pub(crate) _work: Arc<Work>,
 }
@@ -59,7 +62,13 @@ impl<B: Body<Data = Bytes> + Unpin> Body for BodyInSpan<B> {
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = self.get_mut();
         let _entered = this.span.enter();
-        Pin::new(&mut this.body).poll_frame(cx)
+        let frame = ready!(Pin::new(&mut this.body).poll_frame(cx));
+        if let (Some(bucket), Some(Ok(frame))) = (&this.bucket, &frame) {
+            bucket
+                .sent_bytes
+                .inc_by(frame.data_ref().map_or(0, Bytes::len) as u64);
+        }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -136,6 +136,7 @@ mod tests {
             group: "staff".into(),
             admin,
             serial: 1,
+            expires: dfs_core::types::WallTime(i64::MAX),
         }
     }
 

@@ -83,7 +83,11 @@ impl Auth {
         self.audit().record(&Event::new(actor, action, error));
     }
 
-    async fn handle_join(&self, request: JoinRequest, removal: &dyn NodeRemoval) -> JoinResponse {
+    async fn handle_join(
+        self: &Arc<Self>,
+        request: JoinRequest,
+        removal: &dyn NodeRemoval,
+    ) -> JoinResponse {
         if self.replicas.leading_root().is_some() {
             return self.handle_join_as_leader(request, removal).await;
         }
@@ -97,7 +101,7 @@ impl Auth {
 
     /// Handles a join request on the root leader.
     pub(crate) async fn handle_join_as_leader(
-        &self,
+        self: &Arc<Self>,
         request: JoinRequest,
         removal: &dyn NodeRemoval,
     ) -> JoinResponse {
@@ -117,7 +121,7 @@ impl Auth {
 
     /// Redeems the token `id`, whose record must have this `secret`, and signs a certificate.
     pub(super) async fn admit_joiner(
-        &self,
+        self: &Arc<Self>,
         id: u64,
         secret: [u8; 32],
         request: Enrollment,

@@ -8,17 +8,19 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::Subject;
+use dfs_env::worker::detach;
 use dfs_identity::{ADMIN_DAYS, Validity, request_key_hash};
 use dfs_proto::sign_in::{Binding, IdentityId, IdentityInfo};
 use dfs_proto::{ClientResponse, call};
 use dfs_root::{IdentityRecord, RootCommand};
+use std::sync::Arc;
 
 const DAY_MS: i64 = 24 * 3_600_000;
 
 impl Auth {
     /// Renews the caller's certificate, with the rights of the certificate presented.
     pub(crate) async fn renew_caller_certificate(
-        &self,
+        self: &Arc<Self>,
         caller: &Caller,
         request: Bytes,
     ) -> Result<ClientResponse> {
@@ -55,7 +57,7 @@ impl Auth {
     /// # Errors
     /// `denied` if the user or the identity is no longer in force, or the user's provider refuses.
     pub(crate) async fn renew_user_certificate(
-        &self,
+        self: &Arc<Self>,
         subject: &Subject,
         identity: IdentityId,
         request: Bytes,
@@ -73,7 +75,7 @@ impl Auth {
 
     /// Implements [`Auth::renew_user_certificate`] on the root leader.
     pub(crate) async fn renew_user_as_leader(
-        &self,
+        self: &Arc<Self>,
         subject: &Subject,
         identity: IdentityId,
         request: &[u8],
@@ -84,7 +86,7 @@ impl Auth {
 
     /// Signs a certificate of an identity on the root leader, and lists that identity.
     pub(super) async fn sign_for_user(
-        &self,
+        self: &Arc<Self>,
         subject: &Subject,
         id: IdentityId,
         device: &str,
@@ -105,7 +107,14 @@ impl Auth {
             return Err(Error::new(Code::Denied, why));
         };
         let validity = match user.binding() {
-            Some(binding) => Box::pin(self.validity_by_provider(name, id, &binding)).await?,
+            // Once the provider has replaced the refresh token, the new one must be stored, even if the
+            // client has gone.
+            Some(binding) => {
+                let auth = self.clone();
+                let asking =
+                    async move { auth.validity_by_provider(&user.name, id, &binding).await };
+                detach(&self.env, "renew a sign-in", Box::pin(asking)).await?
+            }
             None => self.validity_of_local(name, id, device).await?,
         };
         let serial = id.serial(self.env.rng.u64());

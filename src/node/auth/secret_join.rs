@@ -14,6 +14,7 @@ use dfs_proto::join_secret::{Answer, Request, Response};
 use dfs_proto::{AdminResponse, JoinResponse, ProofKey, call};
 use dfs_root::{Role, RootCommand};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 impl Auth {
     /// Registers a join secret.
@@ -36,7 +37,7 @@ impl Auth {
 
     /// Responds to an unauthenticated peer.
     pub(super) async fn serve_secret_request(
-        &self,
+        self: &Arc<Self>,
         request: Request,
         removal: &dyn NodeRemoval,
         remote: SocketAddr,
@@ -59,7 +60,7 @@ impl Auth {
     }
 
     async fn forward_secret_request(
-        &self,
+        self: &Arc<Self>,
         request: Request,
         binding: [u8; 32],
         removal: &dyn NodeRemoval,
@@ -78,7 +79,7 @@ impl Auth {
     /// # Errors
     /// This node does not lead the root group, or cannot read its records.
     pub(crate) async fn answer_secret_request(
-        &self,
+        self: &Arc<Self>,
         request: Request,
         binding: [u8; 32],
         removal: &dyn NodeRemoval,

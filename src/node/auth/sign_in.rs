@@ -17,6 +17,7 @@ use dfs_root::{IdentityRecord, RootCommand, RootOutput};
 use dfs_web::oidc::{Confirmed, DevicePoll, RelyingParty, claimed_issuer};
 use serde_json::json;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// What `dfs identity ls` shows as the device of a browser.
 const CONSOLE: &str = "(console)";
@@ -27,7 +28,7 @@ impl Auth {
     /// # Errors
     /// `denied` if the provider or the cluster refuses; `unavailable` if the provider does not respond.
     pub(crate) async fn sign_in(
-        &self,
+        self: &Arc<Self>,
         request: SignInRequest,
         remote: SocketAddr,
     ) -> Result<SignInResponse> {
@@ -57,7 +58,7 @@ impl Auth {
         result
     }
 
-    async fn take_step(&self, request: SignInRequest) -> Result<SignInResponse> {
+    async fn take_step(self: &Arc<Self>, request: SignInRequest) -> Result<SignInResponse> {
         Ok(match request {
             SignInRequest::Providers => {
                 SignInResponse::Providers(self.providers_for_users().map(|it| it.name).collect())
@@ -192,7 +193,7 @@ impl Auth {
     }
 
     async fn certify_device(
-        &self,
+        self: &Arc<Self>,
         identity: IdentityInfo,
         request: Bytes,
     ) -> Result<SignInResponse> {

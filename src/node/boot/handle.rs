@@ -215,8 +215,9 @@ impl NodeHandle {
         self.node.status.metrics_text(is_admin)
     }
 
-    /// Has every later scrape call `register`, which adds metrics from outside the node.
-    pub fn add_metrics(&self, register: impl Fn(&mut Registry) + Send + Sync + 'static) {
+    /// Has every later scrape call `register`, which adds metrics from outside the node. Its second
+    /// argument says whether the scrape is an administrator's.
+    pub fn add_metrics(&self, register: impl Fn(&mut Registry, bool) + Send + Sync + 'static) {
         self.node.status.metrics().add_source(Box::new(register));
     }
 

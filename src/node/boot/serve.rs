@@ -86,7 +86,7 @@ pub async fn serve(
         () = &mut stop => return Ok(()),
     };
     let handle = NodeHandle::new(server.node.clone(), server.endpoint.clone());
-    handle.add_metrics(dfs_env::real::usage::register);
+    handle.add_metrics(|registry, _| dfs_env::real::usage::register(registry));
     tokio::select! {
         ended = run(handle) => ended.and(server.stop().await),
         // Do not drain or flush: there is nowhere to store the result.

@@ -29,7 +29,7 @@ impl Status {
         if let Some(status) = self.latest_health() {
             register_health(&mut registry, &status);
         }
-        self.metrics.register(&mut registry);
+        self.metrics.register(&mut registry, is_admin);
         consensus::register(&mut registry, &self.replicas, self.storage.wal());
         let epochs = self.cluster.view().cluster.epochs.len() as u64;
         let help = "Open epochs of the ring; more than one while chunks move";

@@ -42,7 +42,7 @@ pub(crate) struct TrafficTotals {
 }
 
 /// Registers metrics that belong to the process rather than to a component.
-pub(crate) type MetricsSource = Box<dyn Fn(&mut Registry) + Send + Sync>;
+pub(crate) type MetricsSource = Box<dyn Fn(&mut Registry, bool) + Send + Sync>;
 
 /// Statistics of the requests served since startup.
 pub struct Metrics {
@@ -121,7 +121,7 @@ impl Metrics {
         self.sources.lock().push(source);
     }
 
-    pub(super) fn register(&self, registry: &mut Registry) {
+    pub(super) fn register(&self, registry: &mut Registry, is_admin: bool) {
         let help = "Time to serve a request of a client";
         registry.register("dfs_call_seconds", help, self.seconds.clone());
         let help = "Requests that got an error";
@@ -133,7 +133,7 @@ impl Metrics {
         let help = "File content received from clients";
         registry.register("dfs_written_bytes", help, self.written_bytes.clone());
         for source in self.sources.lock().iter() {
-            source(registry);
+            source(registry, is_admin);
         }
     }
 }

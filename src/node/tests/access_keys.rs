@@ -106,6 +106,7 @@ async fn add_carol(process: &TestProcess) -> Caller {
         group: name.clone(),
         admin: false,
         serial: 1,
+        expires: dfs_core::types::WallTime(i64::MAX),
     };
     let add = RootCommand::AddUser(NewUser { name, uid, groups });
     process.root().propose(add).await.unwrap();

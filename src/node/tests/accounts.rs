@@ -20,6 +20,7 @@ fn user(name: &str) -> Peer {
         group: "admin".into(),
         admin: false,
         serial: 1,
+        expires: dfs_core::types::WallTime(i64::MAX),
     }
 }
 

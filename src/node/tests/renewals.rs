@@ -6,6 +6,7 @@ use dfs_core::error::Code;
 use dfs_core::types::{CertificateInfo, NodeId, Subject, WallTime};
 use dfs_env::sim::SimDisk;
 use dfs_identity::{KeyRequest, NODE_DAYS, Validity, join_secret_hash, request_key_hash};
+use dfs_proto::sign_in::IdentityId;
 use dfs_root::{Role, RootCommand};
 
 const TOKEN: u64 = 5;
@@ -22,7 +23,11 @@ fn a_user_can_renew_until_removed() {
         let renew = |subject: &Subject| {
             let subject = subject.clone();
             let request = request.clone();
-            async move { node.auth.renew_user_certificate(&subject, request).await }
+            async move {
+                node.auth
+                    .renew_user_certificate(&subject, IdentityId(1), request)
+                    .await
+            }
         };
         let rejected = renew(&bob).await.unwrap_err();
         assert_eq!(rejected.code, Code::Denied, "not admitted yet: {rejected}");
@@ -82,10 +87,9 @@ fn a_clock_decades_behind_issues_no_expired_node_certificate() {
         assert_eq!(renewed.unwrap().not_after, expires);
 
         let request = KeyRequest::new(&*node.env.rng).unwrap();
-        let joins = Subject::Node(NodeId(2));
         let signed = node
             .auth
-            .sign_certificate(request.request_der(), &joins, NODE_DAYS, &[]);
+            .sign_node_certificate(request.request_der(), NodeId(2), &[]);
         let facts = CertificateInfo::read(&signed.unwrap()).unwrap();
         assert_eq!(facts.not_after, expires);
         process.assert_no_failures();

@@ -17,9 +17,10 @@ pub struct BucketInfo {
 
 impl BucketInfo {
     /// The documents that gateways apply themselves, and so cache.
-    pub const FOR_GATEWAYS: [DocumentKind; 3] = [
+    pub const FOR_GATEWAYS: [DocumentKind; 4] = [
         DocumentKind::Cors,
         DocumentKind::Encryption,
         DocumentKind::Lifecycle,
+        DocumentKind::Ownership,
     ];
 }

@@ -20,7 +20,7 @@ pub struct DirInfo {
     without_ranges: Option<GroupId>,
     subtree_tag: Option<SubtreeTag>,
     own_policy: Option<Box<Policy>>,
-    documents: u8,
+    documents: u16,
     origin: Option<DirOrigin>,
     has_markers: bool,
     is_behind_junction: bool,

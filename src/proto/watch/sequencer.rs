@@ -474,6 +474,7 @@ impl Sequencer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::watch::EntryChange;
     use crate::watch::EventKind;
     use dfs_core::types::{DfsPath, Timestamp};
 
@@ -483,6 +484,8 @@ mod tests {
             time: Default::default(),
             txn: None,
             change: Some(EntryChange {
+                author: dfs_core::types::Uid(7),
+                object: Default::default(),
                 path: DfsPath::root(),
                 id: FileId(file),
                 kind: EventKind::Attrs,

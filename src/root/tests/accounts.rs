@@ -53,6 +53,7 @@ fn access_key(id: &str, parent: Option<&str>) -> AccessKey {
         },
         created: WallTime(1),
         parent: parent.map(str::to_owned),
+        identity: None,
     }
 }
 

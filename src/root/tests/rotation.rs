@@ -25,6 +25,7 @@ fn add_key(ca: u32, id: &str) -> RootCommand {
         },
         created: WallTime(1),
         parent: None,
+        identity: None,
     });
     RootCommand::AddAccessKey {
         ca: CaGeneration(ca),

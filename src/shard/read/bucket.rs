@@ -107,8 +107,10 @@ pub(super) fn documents_info(
             info.documents.insert(kind, document.clone());
         } else {
             // The directory's own bucket came last.
-            let restricts =
-                kind == DocumentKind::PublicAccessBlock || kind == DocumentKind::Policy && has_deny;
+            let restricts = matches!(
+                kind,
+                DocumentKind::PublicAccessBlock | DocumentKind::Ownership
+            ) || kind == DocumentKind::Policy && has_deny;
             info.withheld.insert(kind, restricts);
         }
     }

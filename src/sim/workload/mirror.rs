@@ -183,6 +183,8 @@ fn any_repeated_or_missing_event_is_detected() {
         kind,
         time: Default::default(),
         txn: None,
+        author: dfs_core::types::Uid(7),
+        object: Default::default(),
     });
     let entries = [("/", 1, None), ("/e", 2, None), ("/e/f", 3, Some(3))];
     let entries = entries.map(|(at, id, it)| (path(at), (FileId(id), it.map(FileVersion))));

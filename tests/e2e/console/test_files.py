@@ -89,6 +89,48 @@ def test_a_file_is_renamed_deleted_and_undeleted(cluster, console, directory):
     assert content(cluster, f"{directory}/c") == b"a"
 
 
+def test_sorting_covers_the_pages_that_are_not_on_the_screen(cluster, console, directory):
+    puts = [{"op": "put", "path": f"{directory}/f{number:04}", "data": ""} for number in range(1_200)]
+    assert cluster.api("POST", "/v1/batch", {"operations": puts}).status == 200
+    cluster.dfs("put", "-", f"{directory}/large", input=b"12345")
+    cluster.dfs("put", "-", f"{directory}/g-newest", input=b"1")
+    console.browse(directory)
+    for column, first in [("size", "large"), ("modified", "g-newest"), ("name", "f0000"), ("name", "large")]:
+        console.button(f"Sort by {column}").click()
+        expect(console.names.first).to_have_text(first)
+
+
+def test_selected_entries_are_downloaded_and_deleted_unless_they_have_changed(cluster, console, directory):
+    for name in "abcd":
+        cluster.dfs("put", "-", f"{directory}/{name}", input=name.encode())
+    cluster.dfs("mkdir", "-p", f"{directory}/e/below")
+    console.browse(directory)
+    selection = console.page.get_by_role("group", name="Selection")
+    console.page.get_by_label("Select b").click()
+    console.page.get_by_label("Select e").click(modifiers=["Shift"])
+    expect(selection).to_contain_text("4 selected")
+    downloads = []
+    console.page.on("download", lambda download: downloads.append(download))
+    with console.page.expect_download(lambda _: len(downloads) == 3):
+        console.button("Download 3 files").click()
+    assert sorted(it.path().read_bytes() for it in downloads) == [b"b", b"c", b"d"]
+
+    console.button("Delete selected").click()
+    expect(console.dialog).to_contain_text("e and everything in it")
+    cluster.dfs("put", "--overwrite", "-", f"{directory}/c", input=b"changed")
+    console.button("Delete", console.dialog).click()
+    expect(console.alert("1 entry was not deleted")).to_be_visible()
+    console.button("Cancel").click()
+    expect(console.names).to_have_text(["a", "c"])
+    expect(selection).to_contain_text("1 selected")
+
+    console.list.press("Control+a")
+    expect(selection).to_contain_text("2 selected")
+    console.list.press("Delete")
+    console.button("Delete", console.dialog).click()
+    expect(console.page.get_by_text("This directory is empty")).to_be_visible()
+
+
 @pytest.mark.slow
 def test_the_list_follows_the_changes_of_other_clients(cluster, console, directory):
     console.browse(directory)

@@ -9,7 +9,7 @@ VIEWS = ("Overview", "Nodes", "Shards", "Repair", "Events", "Files", "Buckets", 
 VIEWS += ("Backups", "Policies", "Users", "Settings")
 
 
-def test_the_first_load_has_at_most_280_kib_and_is_all_that_any_view_needs(console):
+def test_the_first_load_has_at_most_320_kib_and_is_all_that_any_view_needs(console):
     expect(console.page.get_by_role("region", name="Requests")).to_be_visible()
     for view in VIEWS:
         console.go(view)
@@ -18,7 +18,7 @@ def test_the_first_load_has_at_most_280_kib_and_is_all_that_any_view_needs(conso
             .map((it) => it.transferSize)"""
     )
     print(f"{len(sizes)} files, {sum(sizes)} bytes with headers")
-    assert 100 * 1024 < sum(sizes) <= 280 * 1024
+    assert 100 * 1024 < sum(sizes) <= 320 * 1024
 
 
 def test_the_keyboard_alone_signs_in_and_changes_files(cluster, open_console, directory):

@@ -6,6 +6,9 @@ import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 
 const { default: Provider } = await import(`${process.env.OIDC_MODULES}/oidc-provider/lib/index.js`);
+const { createMemoryAdapter } = await import(`${process.env.OIDC_MODULES}/oidc-provider/lib/adapters/memory_adapter.js`);
+// The grants outlast a change of the key.
+const adapter = createMemoryAdapter();
 const [port, redirectUri] = process.argv.slice(2);
 const issuer = `http://127.0.0.1:${port}`;
 const state = { accounts: {}, hangs: false };
@@ -15,6 +18,7 @@ function rotateKey() {
   key = { kid: randomUUID(), ...generateKeyPairSync("rsa", { modulusLength: 2048 }) };
   serve = new Provider(issuer, {
     jwks: { keys: [{ ...key.privateKey.export({ format: "jwk" }), kid: key.kid }] },
+    adapter,
     cookies: { keys: ["test"] },
     clients: [
       {

@@ -32,7 +32,7 @@ class Response:
         return self.status, self.xml().findtext("Code") if self.body else None
 
 
-def sign(key, method, target, headers, body):
+def sign(key, method, target, headers, body, region=REGION):
     """Returns `headers` with a Signature V4. A given `x-amz-content-sha256` is kept."""
     from botocore.auth import S3SigV4Auth
     from botocore.awsrequest import AWSRequest
@@ -47,7 +47,7 @@ def sign(key, method, target, headers, body):
         headers,
         params=urllib.parse.parse_qsl(query, keep_blank_values=True),
     )
-    signer = S3SigV4Auth(Credentials(key.access_key, key.secret_key), "s3", REGION)
+    signer = S3SigV4Auth(Credentials(key.access_key, key.secret_key), "s3", region)
     # Signs the hash that the request declares, whether or not it is true.
     signer.payload = lambda _: payload_hash
     signer.add_auth(request)

@@ -98,6 +98,7 @@ def test_successful_responses_fit_their_schemas(cluster, directory):
         ("get", "/v1/schedules/{path}", directory, b""),
         ("get", "/v1/protection/{path}", directory, b""),
         ("delete", "/v1/schedules/{path}", directory, b""),
+        ("get", "/v1/buckets", "", b""),
         ("get", "/v1/whoami", "", b""),
         ("post", "/v1/keys", "", {"read_only": True}),
         ("get", "/v1/keys", "", b""),

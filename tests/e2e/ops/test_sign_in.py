@@ -70,7 +70,8 @@ def test_an_identity_renews_only_through_the_provider(provider):
     ann, _ = provider.login("u1", "ann.dfs")
 
     def expiry():
-        return cluster.json("identity", "ls")[0]["expires"]
+        (identity,) = cluster.json("identity", "ls")
+        return identity["expires"]
 
     # One long-running command keeps the identity alive, also across a change of the provider's key.
     cluster.dfs("mkdir", "/open")

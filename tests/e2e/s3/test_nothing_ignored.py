@@ -23,6 +23,32 @@ def test_cdata_does_not_delete_another_key(cluster, s3, bucket):
     assert keys_of(s3, bucket) == ["a"]
 
 
+def test_an_extension_of_minio_is_not_served_as_the_plain_request(cluster, s3, bucket):
+    s3.put_object(Bucket=bucket, Key="k")
+    for method, target, headers in [
+        ("DELETE", f"/{bucket}/k", {"x-minio-force-delete": "true"}),
+        ("GET", f"/{bucket}?list-type=2&prefix=k/", {"x-minio-extract": "true"}),
+        ("GET", f"/{bucket}/k?lambdaArn=redact", {}),
+        ("GET", f"/{bucket}?replication-metrics", {}),
+        ("GET", "/?bucket-region=eu", {}),
+    ]:
+        assert cluster.raw(method, target, headers=headers).error == NOT_IMPLEMENTED, target
+    fields = {"key": "form", "x-minio-fanout-list": '{"key":"other"}'}
+    parts = [f'--b\r\nContent-Disposition: form-data; name="{it}"\r\n\r\n{fields[it]}\r\n' for it in fields]
+    form = "".join(parts) + '--b\r\nContent-Disposition: form-data; name="file"\r\n\r\nx\r\n--b--\r\n'
+    headers = {"content-type": "multipart/form-data; boundary=b"}
+    assert cluster.raw("POST", f"/{bucket}", form.encode(), headers, signed=False).error == NOT_IMPLEMENTED
+    assert keys_of(s3, bucket) == ["k"]
+    assert cluster.raw("DELETE", f"/{bucket}/k", headers={"x-minio-force-delete": "false"}).status == 204
+
+
+def test_a_name_that_no_listed_key_holds_is_explained(cluster, s3, bucket):
+    s3.create_multipart_upload(Bucket=bucket, Key="d/f")
+    assert keys_of(s3, bucket) == []
+    response = cluster.raw("PUT", f"/{bucket}/d", b"x")
+    assert response.error == (409, "KeyConflict") and b"ListMultipartUploads" in response.body
+
+
 def test_the_framing_of_chunks_is_not_stored_as_content(cluster, s3, bucket):
     headers = {"content-encoding": "aws-chunked", "x-amz-decoded-content-length": 1}
     response = cluster.raw("PUT", f"/{bucket}/k", b"1\r\nx\r\n0\r\n\r\n", headers)

@@ -1,5 +1,6 @@
 """The events of buckets, for webhooks and for listeners."""
 
+import contextlib
 import http.client
 import json
 import os
@@ -92,7 +93,8 @@ def test_the_command_line_notifies_and_a_directory_sends_one_resync(cluster, s3,
 @pytest.mark.skipif(bool(why_no_fuse()), reason="needs FUSE")
 def test_a_write_through_a_mount_notifies(cluster, s3, bucket, receiver):
     receiver.subscribe(s3, bucket, "s3:ObjectCreated:*", prefix="in/", suffix=".txt")
-    with Mount(cluster, f"/s3/{bucket}") as mount:
+    with contextlib.closing(Mount(cluster, f"/s3/{bucket}")) as mount:
+        mount.start()
         (mount.path / "in").mkdir()
         for name in ["out.txt", "in/other", "in/f.txt"]:
             (mount.path / name).write_text("text")
@@ -121,8 +123,9 @@ def test_a_webhook_learns_only_what_the_author_of_its_rules_may_list(cluster, re
     assert (event.key, event.object.get("eTag")) == ("closed", None)
 
     s3.delete_object(Bucket=bucket, Key="closed")
+    cluster.dfs("rm", "-r", f"{top}/private")
     s3.delete_bucket(Bucket=bucket)
-    assert shown(receiver.take(2)) == ["Delete closed", "Resync "]
+    assert shown(receiver.take(3)) == ["Delete closed", "Resync private/", "Resync "]
     cluster.s3(key=other).create_bucket(Bucket=bucket)
     assert "QueueConfigurations" not in cluster.s3(key=other).get_bucket_notification_configuration(Bucket=bucket)
     until(lambda: not any(it["buckets"] for it in cluster.json("webhook", "ls") if it["arn"] == receiver.arn), "it ends")

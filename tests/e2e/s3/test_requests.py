@@ -53,6 +53,13 @@ def test_headers_of_missing_features_change_nothing(cluster, s3, bucket):
         "x-amz-write-offset-bytes": "1",
         "x-amz-checksum-xxhash64": "AAAAAAAAAAA=",
         "x-amz-rename-source": "other",
+        "x-amz-meta-snowball-auto-extract": "true",
+        "x-amz-replication-status": "REPLICA",
+        "x-amz-object-ownership": "BucketOwnerEnforced",
+        "x-amz-if-generation": "1",
+        "x-minio-source-mtime": "2001-01-01T00:00:00Z",
+        "x-goog-if-generation-match": "0",
+        "x-oss-forbid-overwrite": "true",
         "content-range": "bytes 1-1/2",
         "if-match": '"a", "b"',
     }.items():
@@ -182,17 +189,21 @@ def test_unsigned_chunks_with_a_trailer(cluster, s3, bucket, expires):
     assert (got["Body"].read(), got["ContentEncoding"]) == (data, "gzip")
 
 
-def test_signed_chunks(cluster, s3, bucket):
-    def put(chunks, alter=lambda body: body):
+@pytest.mark.parametrize("region", [wire.REGION, "RegionOne"])
+def test_signed_chunks(cluster, s3, bucket, region):
+    def put(chunks, alter=lambda body: body, trailer=None):
         node, key, target = cluster.nodes[0], cluster.admin_key, f"/{bucket}/k"
         headers = {
             "host": node.s3_address,
             "x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD",
             "x-amz-decoded-content-length": str(sum(map(len, chunks))),
         }
-        headers = wire.sign(key, "PUT", target, headers, b"")
+        if trailer:
+            headers["x-amz-content-sha256"] += "-TRAILER"
+            headers["x-amz-trailer"] = trailer.partition(":")[0]
+        headers = wire.sign(key, "PUT", target, headers, b"", region)
         date, signature = headers["X-Amz-Date"], headers["Authorization"][-64:]
-        scope, secret = [date[:8], wire.REGION, "s3", "aws4_request"], f"AWS4{key.secret_key}".encode()
+        scope, secret = [date[:8], region, "s3", "aws4_request"], f"AWS4{key.secret_key}".encode()
         for part in scope:
             secret = hmac.digest(secret, part.encode(), "sha256")
         body = b""
@@ -201,12 +212,20 @@ def test_signed_chunks(cluster, s3, bucket):
             text = "\n".join(["AWS4-HMAC-SHA256-PAYLOAD", date, "/".join(scope), signature, *hashes])
             signature = hmac.digest(secret, text.encode(), "sha256").hex()
             body += b"%x;chunk-signature=%b\r\n%b\r\n" % (len(chunk), signature.encode(), chunk)
+        if trailer:
+            digest = hashlib.sha256(f"{trailer}\n".encode()).hexdigest()
+            text = "\n".join(["AWS4-HMAC-SHA256-TRAILER", date, "/".join(scope), signature, digest])
+            signature = hmac.digest(secret, text.encode(), "sha256").hex()
+            body = body[:-2] + f"{trailer}\r\nx-amz-trailer-signature:{signature}\r\n\r\n".encode()
         return cluster.raw("PUT", target, alter(body), headers, signed=False)
 
     chunks = [b"one ", b"two"]
     assert put(chunks, lambda body: body.replace(b"two", b"TWO")).error == (403, "SignatureDoesNotMatch")
+    trailer = f"x-amz-checksum-crc32:{crc32(b'one two')}"
+    assert put(chunks, lambda body: body.replace(b"crc32:", b"crc32:A"), trailer).status == 403
+    assert put(chunks, lambda body: body[: body.rindex(b"0;chunk")]).error == INCOMPLETE
     assert keys_of(s3, bucket) == []
-    assert put(chunks).status == 200
+    assert put(chunks).status == put(chunks, trailer=trailer).status == 200
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"one two"
     large = [random_bytes(size) for size in [200_000, 5, 140_000]]  # Two need a share of memory.
     assert put(large).status == 200

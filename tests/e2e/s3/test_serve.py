@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from e2e.harness import CORS_ORIGIN, MIB, Key, error_of, random_bytes, read_response, until
+from e2e.harness import CORS_ORIGIN, MIB, S3_DOMAIN, Key, error_of, random_bytes, read_response, until
 
 
 def denials(node):
@@ -94,6 +94,20 @@ def test_only_the_configured_origin_passes_cors(cluster, bucket):
             assert foreign.headers["access-control-allow-origin"] is None
 
 
+def test_the_probes_of_minio_need_no_key_and_hide_no_object(cluster, s3):
+    s3.create_bucket(Bucket="minio")
+    s3.put_object(Bucket="minio", Key="health/live", Body=b"object")
+    for probe in ["live", "ready", "cluster", "cluster/read"]:
+        for method in ["GET", "HEAD"]:
+            response = cluster.raw(method, f"/minio/health/{probe}", signed=False)
+            assert (response.status, response.body) == (200, b"")
+    assert cluster.raw("GET", "/minio/health/live").body == b"object"
+    assert cluster.raw("GET", "/minio/health/cluster?maintenance=true", signed=False).status == 501
+    assert cluster.raw("PUT", "/minio/health/live", signed=False).status == 403
+    in_bucket = {"host": f"minio.{S3_DOMAIN}"}
+    assert cluster.raw("GET", "/minio/health/live", headers=in_bucket, signed=False).status == 403
+
+
 def test_oversized_headers_get_431(cluster):
     for send in (cluster.raw, cluster.api):
         assert send("GET", "/", headers={"x-padding": "a" * 200_000}).status == 431
@@ -152,7 +166,14 @@ def test_a_stopping_node_finishes_an_upload_in_flight(new_cluster):
         assert connection.recv(100).startswith(b"HTTP/1.1 100")
         node.process.send_signal(signal.SIGTERM)
         until(is_closed, "the port is closed")
-        connection.sendall(body)
+        pieces = (body[at : at + 4096] for at in range(0, len(body), 4096))
+
+        def trickle():
+            connection.sendall(next(pieces))
+            return node.log().count("waiting for requests") >= 3
+
+        until(trickle, "the node has waited for 15 s", interval=0.5)
+        connection.sendall(b"".join(pieces))
         assert read_response(connection).status == 200
     assert node.process.wait(60) == 0
     node.stop()
@@ -200,6 +221,8 @@ def test_a_node_without_a_quorum_responds_503_and_still_serves_stale_reads(new_c
             response = cluster.raw(method, f"/{bucket}/a")
             assert response.status == 503 and response.headers["retry-after"]
         assert cluster.api("GET", "/healthz").status == 200
+        for probe, status in [("live", 200), ("ready", 503), ("cluster", 503)]:
+            assert cluster.raw("GET", f"/minio/health/{probe}", signed=False).status == status
         assert cluster.api("GET", stale).body == b"kept"
     cluster.nodes[1].start()
     until(lambda: cluster.raw("GET", f"/{bucket}/a").body == b"kept", "the gateway recovers")

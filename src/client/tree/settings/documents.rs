@@ -60,6 +60,12 @@ pub(super) fn document(sides: Comparison<'_>, kind: DocumentKind) -> Changes {
                 return changes;
             }
         }
+        DocumentKind::Ownership if target.is_some() => {
+            changes.restricts = true;
+            changes.first.push(Change::Document(kind, target));
+            return changes;
+        }
+        DocumentKind::Ownership => {}
         DocumentKind::Cors | DocumentKind::Tags | DocumentKind::Encryption => {}
     }
     changes.last.push(Change::Document(kind, target));
@@ -72,7 +78,7 @@ pub(super) fn uses_authors_rights(kind: DocumentKind, document: &Document) -> bo
     match kind {
         K::Policy => draft_of(document).ok().is_none_or(|it| it.has_allow()),
         K::Acl | K::Lifecycle => true,
-        K::PublicAccessBlock | K::Cors | K::Tags | K::Encryption => false,
+        K::PublicAccessBlock | K::Cors | K::Tags | K::Encryption | K::Ownership => false,
     }
 }
 

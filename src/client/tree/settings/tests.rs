@@ -88,7 +88,7 @@ fn every_kind_is_applied_in_its_phase_or_reported() {
             K::Redundancy | K::Compression => ("f", "f"),
             K::Versioning | K::ObjectLock => ("f", ""),
             K::Document(D::Policy) => ("fl", "fl"),
-            K::Document(D::PublicAccessBlock) => ("f", "l"),
+            K::Document(D::PublicAccessBlock | D::Ownership) => ("f", "l"),
             K::Document(D::Acl | D::Lifecycle) => ("l", "f"),
             K::Document(D::Cors | D::Tags | D::Encryption) => ("l", "l"),
         };

@@ -2,7 +2,7 @@
 
 use crate::support::context::{Context, env_var};
 use crate::support::secret::read_secret;
-use dfs_client::Client;
+use dfs_client::{Client, OpIds};
 use dfs_core::config::{FirstStart, ServerSettings};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, Name, SecretKey, Xattrs};
@@ -101,10 +101,10 @@ async fn create_bucket(client: &Client, directory: &DfsPath, name: &str) -> Resu
     let objects = client.objects();
     objects.create_bucket_dir(directory).await?;
     match objects
-        .create_bucket(&bucket, Xattrs::default(), None)
+        .create_bucket(&bucket, Xattrs::default(), None, &OpIds::Automatic)
         .await
     {
         Err(error) if error.code == Code::Exists => Ok(()),
-        created => created,
+        created => created.map(drop),
     }
 }

@@ -125,7 +125,7 @@ impl Gateways {
             directory,
         );
         let metrics = gateway.metrics().clone();
-        node.add_metrics(move |registry| metrics.register(registry, &memory));
+        node.add_metrics(move |registry, is_admin| metrics.register(registry, &memory, is_admin));
         let cors = Cors::of_origins(&self.config.cors_origins);
         let mut servers = Vec::new();
         if let Some(listener) = self.http {
@@ -149,13 +149,19 @@ impl Gateways {
             serving.push(listener.serve(env, handler, meter, gateway.stopping()));
         }
         let expiring = run_on_schedule(&gateway, node.runner());
+        let directory = gateway.buckets().directory();
+        let measuring =
+            gateway
+                .metrics()
+                .buckets()
+                .measure_on_demand(env, &client, directory, node.runner());
         ready();
         let until_stop = async {
             let reloading = OptionFuture::from(self.tls.map(|tls| tls.watch(env.clone())));
             let renewing = follow_renewals(&node, &client, changes);
             tokio::select! {
                 () = stop => {}
-                _ = futures::future::join3(reloading, renewing, expiring) => {}
+                _ = futures::future::join4(reloading, renewing, expiring, measuring) => {}
             }
             gateway.stopping().cancel();
         };

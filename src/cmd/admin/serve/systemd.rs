@@ -15,7 +15,7 @@ pub(super) fn ready(text: &str) {
 }
 
 pub(super) fn stopping() {
-    let status = NotifyState::Status("stopping: handing over leaderships");
+    let status = NotifyState::Status("stopping: finishing requests and handing over leaderships");
     notify(&[NotifyState::Stopping, status]);
 }
 

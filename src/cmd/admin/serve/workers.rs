@@ -19,7 +19,7 @@ pub(super) fn run(node: &Arc<NodeHandle>, congestion: Congestion) -> BoxFuture<'
     let dispatcher = Dispatcher::new(node.env(), host);
     // Weak, because both hold the node.
     let observed = (Arc::downgrade(&converter), Arc::downgrade(&dispatcher));
-    node.add_metrics(move |registry| {
+    node.add_metrics(move |registry, _| {
         if let (Some(converter), Some(dispatcher)) = (observed.0.upgrade(), observed.1.upgrade()) {
             converter.register(registry);
             dispatcher.register(registry);

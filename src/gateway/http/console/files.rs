@@ -54,6 +54,7 @@ pub(super) const ALL: &[(&str, &str)] = embedded![
     "views/buckets.js",
     "views/events.js",
     "views/keys.js",
+    "views/lifecycle.js",
     "views/nodes.js",
     "views/overview.js",
     "views/quotas.js",
@@ -81,8 +82,8 @@ mod tests {
     }
 
     #[test]
-    fn all_files_together_take_at_most_280_kib() {
+    fn all_files_together_take_at_most_320_kib() {
         let bytes: usize = ALL.iter().map(|(_, content)| content.len()).sum();
-        assert!(bytes <= 280 * 1024, "{bytes} bytes");
+        assert!(bytes <= 320 * 1024, "{bytes} bytes");
     }
 }

@@ -1,4 +1,4 @@
-//! `/v1/buckets`: creates S3 buckets, and edits their documents with the same checks as S3.
+//! `/v1/buckets`: lists and creates S3 buckets, and edits their documents with the same checks as S3.
 
 use crate::problem::Reply;
 use crate::request::body::{Content, JsonBody, NoBody};
@@ -9,12 +9,14 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::access::DocumentKind;
-use dfs_client::types::{DfsPath, Xattrs};
-use dfs_client::{Error, Result};
+use dfs_client::types::{DfsPath, Name, Xattrs};
+use dfs_client::{Code, Error, OpIds, Result};
 use dfs_gateway_server::Gateway;
-use dfs_gateway_server::bucket::check_name;
-use dfs_json::{BucketDocumentJson, BucketsJson};
+use dfs_gateway_server::bucket::{check_name, read_document, write_document};
+use dfs_json::{BucketDocumentJson, BucketJson, BucketsJson};
 use http::StatusCode;
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 const DOCUMENTS: [DocumentKind; 5] = [
     DocumentKind::Policy,
@@ -24,20 +26,54 @@ const DOCUMENTS: [DocumentKind; 5] = [
     DocumentKind::Tags,
 ];
 
-/// Find the buckets
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct BucketsQuery {
+    /// Lists only the names after this one: the `next` of the previous page.
+    after: Option<String>,
+}
+
+/// List the buckets
 ///
-/// They are the subdirectories of `directory`, which exists once the first was created.
+/// Returns one page of those that the caller may read. A key with a prefix gets only the buckets that
+/// it covers completely.
 #[utoipa::path(
     get, path = "/v1/buckets", tag = "buckets",
-    responses((status = 200, description = "Where the buckets are.", body = BucketsJson)),
+    params(BucketsQuery),
+    responses((status = 200, description = "A page of buckets.", body = BucketsJson)),
 )]
-pub(super) async fn find_buckets(
-    _: Caller,
+pub(super) async fn list_buckets(
+    caller: Caller,
     State(gateway): State<Gateway>,
-    _: Params<NoQuery>,
+    Params(query): Params<BucketsQuery>,
 ) -> Reply {
-    let directory = gateway.buckets().directory().as_str().to_owned();
-    Ok(Json(BucketsJson { directory }).into_response())
+    let after = query.after.as_deref().map(Name::parse).transpose()?;
+    let directory = gateway.buckets().directory();
+    let prefix = &caller.key.scope().prefix;
+    if directory.is_at_or_below(prefix) {
+        let is_valid = |name: &str| check_name(name).is_ok();
+        let page = BucketsJson::read(caller.client(), directory, after, is_valid).await?;
+        return Ok(Json(page).into_response());
+    }
+    let mut buckets = Vec::new();
+    if prefix.parent().as_ref() == Some(directory) {
+        match BucketJson::read(caller.client(), prefix).await {
+            Err(error) if matches!(error.code, Code::NotFound | Code::Denied) => {}
+            bucket => buckets.push(bucket?),
+        }
+    }
+    buckets.retain(|it| {
+        after
+            .as_ref()
+            .is_none_or(|after| it.name.as_str() > after.as_str())
+    });
+    let page = BucketsJson {
+        directory: directory.to_string(),
+        buckets,
+        next: None,
+    };
+    Ok(Json(page).into_response())
 }
 
 /// Create a bucket
@@ -86,10 +122,7 @@ pub(super) async fn get_bucket_document(
     _: Params<NoQuery>,
 ) -> Reply {
     let (bucket, document) = locate(&gateway, &names)?;
-    let text = gateway
-        .buckets()
-        .read(caller.client(), &bucket, document)
-        .await?;
+    let text = read_document(caller.client(), &bucket, document).await?;
     Ok(Json(BucketDocumentJson { text }).into_response())
 }
 
@@ -116,10 +149,7 @@ pub(super) async fn put_bucket_document(
     let (bucket, document) = locate(&gateway, &names)?;
     let body = JsonBody::<BucketDocumentJson>::read(content, &caller.key).await?;
     let text = body.value.text.as_deref();
-    gateway
-        .buckets()
-        .write(caller.client(), &bucket, document, text)
-        .await?;
+    write_document(caller.client(), &bucket, document, text, &OpIds::Automatic).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

@@ -6,7 +6,7 @@ use crate::request::url::{NoQuery, Params};
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
-use dfs_client::{Error, admin};
+use dfs_client::admin;
 use dfs_gateway_server::Gateway;
 use dfs_json::{LoadHistoryJson, StatusJson};
 use http::header::CONTENT_TYPE;
@@ -54,16 +54,14 @@ pub(super) async fn healthz() -> &'static str {
     responses((status = 200, description = "It can.", body = String, content_type = "text/plain")),
 )]
 pub(super) async fn readyz(State(gateway): State<Gateway>) -> Reply<&'static str> {
-    if gateway.stopping().is_cancelled() {
-        return Err(Error::unavailable("the node is stopping").into());
-    }
-    gateway.node().ensure_ready()?;
+    gateway.ensure_ready()?;
     Ok("ok\n")
 }
 
 /// Get the metrics of this node
 ///
-/// Any key will do. That of an administrator, without a prefix, also gets the errors of workers.
+/// Any key will do. That of an administrator, without a prefix, also gets the errors of workers,
+/// and the metrics of each bucket.
 #[utoipa::path(
     get, path = "/metrics", tag = "cluster",
     responses(

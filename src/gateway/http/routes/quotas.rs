@@ -1,11 +1,15 @@
-//! `/v1/quotas`: reads quotas.
+//! `/v1/quotas`: reads quotas, and sets those of directories.
 
 use crate::problem::Reply;
-use crate::request::caller::Caller;
-use crate::request::url::{Params, TreePath};
+use crate::request::body::{Content, JsonBody};
+use crate::request::caller::{Caller, ChangeHeaders};
+use crate::request::conditions::NoConditions;
+use crate::request::url::{NoQuery, Params, TreePath};
 use axum::Json;
 use axum::response::IntoResponse;
-use dfs_json::QuotasJson;
+use dfs_client::QuotaSubject;
+use dfs_json::{QuotaChangeJson, QuotasJson};
+use http::StatusCode;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -40,4 +44,31 @@ pub(super) async fn get_quotas(
         fs.quotas(&path).await?
     };
     Ok(Json(QuotasJson::new(&quotas)).into_response())
+}
+
+/// Change the quota of a directory
+///
+/// Only for administrators. A limit below the usage is accepted: nothing is removed, but the usage
+/// cannot grow.
+#[utoipa::path(
+    patch, path = "/v1/quotas/{path}", tag = "cluster",
+    params(ChangeHeaders),
+    request_body = QuotaChangeJson,
+    responses((status = 204, description = "The limits are in effect.")),
+)]
+pub(super) async fn set_quota(
+    caller: Caller,
+    TreePath(path): TreePath,
+    _: (Params<NoQuery>, NoConditions),
+    mut change: ChangeHeaders,
+    content: Content,
+) -> Reply {
+    let body = JsonBody::<QuotaChangeJson>::read(content, &caller.key).await?;
+    let limits = body.value.parse()?;
+    let client = caller.changing(&mut change, [&path])?;
+    client
+        .fs()
+        .set_quota(QuotaSubject::Dir(path), limits, &change.ids)
+        .await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }

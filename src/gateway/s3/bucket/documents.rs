@@ -1,24 +1,21 @@
 //! Reads and writes the documents of a bucket with the errors of S3, and answers 404 for the
 //! settings that no bucket has.
 
-use dfs_client::Code;
 use dfs_client::access::DocumentKind;
 use dfs_client::types::DfsPath;
+use dfs_client::{Code, OpIds};
+use dfs_gateway_server::bucket::{read_document, write_document};
 use http::StatusCode;
 use s3s::{S3Error, S3Request, S3Result, dto};
 
+use crate::acl;
 use crate::context::Context;
 use crate::error::{custom, to_s3};
 
 /// Returns the text of a document, or its 404.
 pub(crate) async fn read(cx: &Context, name: &str, document: DocumentKind) -> S3Result<String> {
     let bucket = cx.bucket(name)?;
-    let text = cx
-        .shared
-        .gateway
-        .buckets()
-        .read(&cx.client, &bucket, document)
-        .await;
+    let text = read_document(&cx.client, &bucket, document).await;
     let (code, what) = match document {
         DocumentKind::Policy => ("NoSuchBucketPolicy", "policy"),
         DocumentKind::PublicAccessBlock => (
@@ -33,6 +30,7 @@ pub(crate) async fn read(cx: &Context, name: &str, document: DocumentKind) -> S3
             "ServerSideEncryptionConfigurationNotFoundError",
             "default encryption",
         ),
+        DocumentKind::Ownership => ("OwnershipControlsNotFoundError", "ownership controls"),
     };
     text.map_err(|error| to_s3(error, &bucket))?
         .ok_or_else(|| absent(&bucket, code, what))
@@ -46,11 +44,7 @@ pub(crate) async fn write(
     text: Option<&str>,
 ) -> S3Result<()> {
     let bucket = cx.bucket(name)?;
-    let written = cx
-        .shared
-        .gateway
-        .buckets()
-        .write(&cx.client, &bucket, document, text);
+    let written = write_document(&cx.client, &bucket, document, text, &OpIds::Automatic);
     let code = match document {
         DocumentKind::Policy => "MalformedPolicy",
         DocumentKind::Lifecycle => "InvalidArgument",
@@ -58,8 +52,13 @@ pub(crate) async fn write(
     };
     written
         .await
+        .map(drop)
         .map_err(|error| match (error.code, error.reason) {
             (Code::Usage, None) => custom(code, StatusCode::BAD_REQUEST, error.to_string()),
+            (Code::Conflict, None) if document == DocumentKind::Acl => acl::disabled(),
+            (Code::Conflict, None) if document == DocumentKind::Ownership => {
+                acl::beside_ownership()
+            }
             _ => to_s3(error, &bucket),
         })
 }
@@ -88,6 +87,4 @@ never_set! {
         "ReplicationConfigurationNotFoundError", "replication rules";
     get_bucket_website(GetBucketWebsiteInput):
         "NoSuchWebsiteConfiguration", "website";
-    get_bucket_ownership_controls(GetBucketOwnershipControlsInput):
-        "OwnershipControlsNotFoundError", "ownership controls";
 }

@@ -1,7 +1,6 @@
 //! ListBuckets: the directories of valid bucket names that the caller may read.
 
 use dfs_client::types::{DfsPath, Name, Timestamp};
-use dfs_client::{Code, EntryInfo, ListOptions};
 use s3s::path::check_bucket_name;
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
@@ -43,8 +42,13 @@ pub(crate) async fn list_buckets(
     let scope = &signer.scope().prefix;
     let mut buckets = if cx.shared.directory.is_at_or_below(scope) {
         let after = Name::parse(&after).ok();
-        let listed = list(&cx, after, limit + 1, is_wanted).await;
-        listed.map_err(|error| by_code(&error))?
+        let listed = cx
+            .objects()
+            .list_buckets(&cx.shared.directory, after, limit + 1, is_wanted);
+        let listed = listed.await.map_err(|error| by_code(&error))?.into_iter();
+        listed
+            .map(|it| bucket(it.name, it.dir.attrs.created))
+            .collect()
     } else {
         Vec::from_iter(bucket_of_scope(&cx, scope, is_wanted).await?)
     };
@@ -57,44 +61,6 @@ pub(crate) async fn list_buckets(
         owner: Some(cx.owner(signer.caller().uid)),
         prefix: input.prefix,
     })
-}
-
-/// Returns at least `count` buckets, if there are that many.
-async fn list(
-    cx: &Context,
-    after: Option<Name>,
-    count: usize,
-    is_wanted: impl Fn(&str) -> bool,
-) -> dfs_client::Result<Vec<dto::Bucket>> {
-    let directory = &cx.shared.directory;
-    let options = ListOptions {
-        after,
-        attrs: true,
-        ..ListOptions::default()
-    };
-    let mut pages = cx.fs().list(directory, options);
-    let mut buckets = Vec::new();
-    while buckets.len() < count {
-        let Some(page) = unless_missing(pages.next_page().await)?.flatten() else {
-            break;
-        };
-        for (name, entry) in page.entries {
-            let entry = match entry {
-                _ if !is_wanted(name.as_str()) => None,
-                // A junction: its attributes are in the child shard.
-                EntryInfo::Bare { .. } => {
-                    unless_missing(cx.fs().stat_without_ranges(&directory.join(&name)?).await)?
-                }
-                entry => Some(entry),
-            };
-            if let Some(EntryInfo::Dir(dir)) = entry
-                && dir.is_readable()
-            {
-                buckets.push(bucket(name, dir.attrs.created));
-            }
-        }
-    }
-    Ok(buckets)
 }
 
 /// Returns the one bucket that an access key with this prefix can use, if there is one.
@@ -118,13 +84,6 @@ async fn bucket_of_scope(
             S3ErrorCode::NoSuchBucket | S3ErrorCode::AccessDenied => Ok(None),
             _ => Err(error),
         },
-    }
-}
-
-fn unless_missing<T>(result: dfs_client::Result<T>) -> dfs_client::Result<Option<T>> {
-    match result {
-        Err(error) if error.code == Code::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }
 

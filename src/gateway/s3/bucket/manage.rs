@@ -2,10 +2,12 @@
 
 use dfs_client::access::CannedAcl;
 use dfs_client::types::{DfsPath, Versioning};
-use dfs_client::{Code, Error};
+use dfs_client::{Code, Error, OpIds};
+use dfs_gateway_server::bucket::wait_for_leases;
 use http::StatusCode;
 use s3s::{S3Request, S3Result, dto, s3_error};
 
+use super::ownership::enforce_owner;
 use super::settings::{set_acl, set_tags, xattrs_for_location};
 use crate::acl;
 use crate::context::Context;
@@ -24,6 +26,14 @@ pub(crate) async fn create_bucket(
     let requested = acl::of_headers(&req.headers);
     if requested == Some(CannedAcl::PublicReadWrite) {
         acl::require_public_writes(&cx.shared)?;
+    }
+    // The guard has rejected any other ownership.
+    let is_enforced = req
+        .input
+        .object_ownership
+        .is_some_and(|it| !it.as_str().is_empty());
+    if is_enforced && requested.is_some() {
+        return Err(acl::beside_ownership());
     }
     let configuration = req.input.create_bucket_configuration;
     if (configuration.as_ref()).is_some_and(|it| it.bucket.is_some() || it.location.is_some()) {
@@ -66,10 +76,10 @@ pub(crate) async fn create_bucket(
         }
         Err(error) => return Err(by_code(&error)),
     }
-    if let Err(error) = configure(&cx, &name, tag_set, requested).await {
+    if let Err(error) = configure(&cx, &name, tag_set, requested, is_enforced).await {
         // This fails if the bucket has a key by now, or the cluster is unavailable.
         if is_new {
-            let _ = cx.objects().delete_bucket(&bucket).await;
+            let _ = cx.objects().delete_bucket(&bucket, &OpIds::Automatic).await;
         }
         return Err(error);
     }
@@ -83,7 +93,11 @@ async fn configure(
     name: &str,
     tag_set: dto::TagSet,
     acl: Option<CannedAcl>,
+    is_owner_enforced: bool,
 ) -> S3Result<()> {
+    if is_owner_enforced {
+        enforce_owner(cx, name).await?;
+    }
     if !tag_set.is_empty() {
         set_tags(cx, name, tag_set).await?;
     }
@@ -121,11 +135,11 @@ pub(crate) async fn delete_bucket(
 ) -> S3Result<dto::DeleteBucketOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
     let has_documents = !cx.shared.config(&bucket).await?.is_empty();
-    let deleted = cx.objects().delete_bucket(&bucket).await;
+    let deleted = cx.objects().delete_bucket(&bucket, &OpIds::Automatic).await;
     deleted.map_err(|error| to_s3(error, &bucket))?;
     // They must not apply to the next bucket of this name.
     if has_documents {
-        cx.shared.gateway.buckets().wait_for_leases().await;
+        wait_for_leases().await;
     }
     Ok(dto::DeleteBucketOutput::default())
 }

@@ -5,6 +5,7 @@
 //! - `cors`: the rules for web pages of other origins.
 //! - `encryption`: the default encryption.
 //! - `lifecycle`: the rules that expire objects.
+//! - `ownership`: the ownership controls, which disable ACLs.
 //! - `policy`: the policy and the public access block.
 //! - `documents`: stores such settings, and answers 404 for absent ones.
 //! - `settings`: location, ACL and tags.
@@ -17,14 +18,13 @@ mod lifecycle;
 mod list;
 mod manage;
 mod notification;
+mod ownership;
 mod policy;
 mod settings;
 mod versioning;
 
 pub(crate) use cors::{delete_bucket_cors, get_bucket_cors, put_bucket_cors};
-pub(crate) use documents::{
-    get_bucket_ownership_controls, get_bucket_replication, get_bucket_website,
-};
+pub(crate) use documents::{get_bucket_replication, get_bucket_website};
 pub(crate) use encryption::{
     delete_bucket_encryption, get_bucket_encryption, put_bucket_encryption,
 };
@@ -35,6 +35,9 @@ pub(crate) use list::list_buckets;
 pub(crate) use manage::{create_bucket, delete_bucket, head_bucket};
 pub(crate) use notification::{
     get_bucket_notification_configuration, listen, put_bucket_notification_configuration,
+};
+pub(crate) use ownership::{
+    delete_bucket_ownership_controls, get_bucket_ownership_controls, put_bucket_ownership_controls,
 };
 pub(crate) use policy::{
     delete_bucket_policy, delete_public_access_block, get_bucket_policy, get_bucket_policy_status,

@@ -30,14 +30,14 @@ pub(super) fn xattrs_for_location(
         }
         _ => Err(s3_error!(
             InvalidLocationConstraint,
-            "{name:?} is no region; use lower-case letters, digits and `-`"
+            "{name:?} is no region; use at most {LOCATION_BYTES_MAX} letters, digits, `-`, `_` and `.`"
         )),
     }
 }
 
-/// Clients sign with the location as their region, so it must be one that s3s accepts.
+/// Clients sign with the location as their region, so it must fit into the header Authorization.
 fn is_location(name: &str) -> bool {
-    let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     name.len() <= LOCATION_BYTES_MAX && name.chars().all(is_valid)
 }
 
@@ -87,6 +87,11 @@ pub(crate) async fn put_bucket_acl(
     let canned = input.acl.as_ref().map(dto::BucketCannedACL::as_str);
     let policy = input.access_control_policy.as_ref();
     let bucket = cx.bucket(&input.bucket)?;
+    if cx.enforced_owner.is_some() {
+        // A denial comes first, because the error describes the bucket.
+        cx.read_bucket(&bucket).await?;
+        return Err(acl::disabled());
+    }
     let requested = acl::requested(canned, policy, cx.bucket_owner(&bucket).await?)?;
     if requested == Some(CannedAcl::PublicReadWrite) {
         acl::require_public_writes(&cx.shared)?;

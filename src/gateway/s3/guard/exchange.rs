@@ -1,13 +1,14 @@
 //! What the layers around s3s tell each other about one request.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use dfs_client::MemoryPermit;
 use dfs_gateway_server::Key as AccessKey;
+use dfs_gateway_server::bucket::BucketMeter;
 use http::StatusCode;
 use parking_lot::Mutex;
-use s3s::{S3Error, S3Result, s3_error};
+use s3s::{HttpResponse, S3Error, S3Result, s3_error};
 
 use crate::body::Payload;
 use crate::error::slow_down;
@@ -24,6 +25,10 @@ pub(crate) struct Exchange {
     pub(crate) operation: OnceLock<String>,
     /// The id of the access key that the request claims to be signed with.
     pub(crate) claimed_key: OnceLock<String>,
+    /// The counters of the request's bucket, once that is known to exist.
+    pub(super) bucket: OnceLock<BucketMeter>,
+    /// The bytes of the body that have arrived.
+    received_bytes: AtomicU64,
     payload: Payload,
     /// Why the body ended early. s3s would hide the cause.
     failure: Mutex<Option<S3Error>>,
@@ -89,8 +94,21 @@ impl Exchange {
         self.copy.lock().get_or_insert_default();
     }
 
-    /// Adds the next bytes of the body to its copy, if there is one.
+    /// Counts the request for its bucket, and has the connection count the body of the response.
+    pub(crate) fn count_for_bucket(&self, response: &mut HttpResponse) {
+        if let Some(bucket) = self.bucket.get() {
+            bucket.record(
+                response.status(),
+                self.received_bytes.load(Ordering::Relaxed),
+            );
+            response.extensions_mut().insert(bucket.clone());
+        }
+    }
+
+    /// Counts the next bytes of the body, and adds them to its copy, if there is one.
     pub(super) fn received(&self, bytes: &[u8]) {
+        self.received_bytes
+            .fetch_add(bytes.len() as u64, Ordering::Relaxed);
         if let Some(copy) = &mut *self.copy.lock() {
             copy.extend_from_slice(bytes);
         }

@@ -108,6 +108,9 @@ pub(super) fn action_of(operation: &str) -> Option<PolicyAction> {
         "GetBucketReplication" => A::GetReplicationConfiguration,
         "GetBucketWebsite" => A::GetBucketWebsite,
         "GetBucketOwnershipControls" => A::GetBucketOwnershipControls,
+        "PutBucketOwnershipControls" | "DeleteBucketOwnershipControls" => {
+            A::PutBucketOwnershipControls
+        }
         _ => return None,
     })
 }

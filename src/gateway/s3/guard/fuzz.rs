@@ -6,6 +6,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use dfs_client::types::DfsPath;
 use dfs_gateway_server::bucket::Cors;
 use futures::FutureExt;
 use http::{HeaderValue, Request};
@@ -17,8 +18,10 @@ use super::exchange::Exchange;
 use super::form::Form;
 use super::hooks::Domains;
 use super::received::{admit, is_form};
+use super::region::RegionalSignature;
 use super::{operations, signature, xml};
 use crate::body::Payload;
+use crate::sts::Parameters;
 
 /// Passes `METHOD TARGET OPERATION`, headers and a body through the guard. Returns whether it accepts
 /// them. The headers `policy` and `cors` hold a POST policy and CORS rules to apply, as plain JSON,
@@ -32,7 +35,8 @@ pub fn fuzz_request(bytes: &[u8]) -> bool {
 }
 
 async fn run(bytes: &[u8]) -> Option<()> {
-    let (request, operation) = parse(bytes)?;
+    let (mut request, operation) = parse(bytes)?;
+    signature::take_session_token(&mut request);
     let domains = Domains::new(&["s3.test".to_owned()]);
     let headers = request.headers().clone();
     let text = |name| str::from_utf8(headers.get(name)?.as_bytes()).ok();
@@ -45,6 +49,9 @@ async fn run(bytes: &[u8]) -> Option<()> {
     let exchange = Arc::new(Exchange::new(String::new(), Payload::of(&headers)));
     let request = request.map(|body| Full::new(body).map_err(io::Error::other));
     let mut request = admit(request, &exchange, 0).await.ok()?;
+    if let Some(signature) = RegionalSignature::of(&headers, request.uri()) {
+        assert_eq!(signature.replace(&mut request, "unknown").await, None);
+    }
     if is_form(request.method(), &headers) {
         let mut form = Form::read(request, path.as_ref()).await.ok()?;
         if form.claimed_key().ok()?.is_some() {
@@ -63,6 +70,15 @@ async fn run(bytes: &[u8]) -> Option<()> {
         request = put;
     }
     let (head, body) = request.into_parts();
+    if operation == "AssumeRole" {
+        let body = body.collect().await.ok()?.to_bytes();
+        let parameters = Parameters::parse(head.uri.query().unwrap_or_default(), &body);
+        return parameters
+            .ok()?
+            .into_session(&DfsPath::root())
+            .ok()
+            .map(drop);
+    }
     operations::check(operation, &head.method, &head.uri, &head.headers).ok()?;
     let body = body.collect().await.ok()?.to_bytes();
     if operation == "CreateBucket" {

@@ -81,6 +81,7 @@ impl Access {
         path: &S3Path,
         uri: &Uri,
         headers: &HeaderMap,
+        exchange: &Exchange,
     ) -> S3Result<Context> {
         let head = Head {
             operation: "ListenBucketNotification",
@@ -89,7 +90,7 @@ impl Access {
             uri,
             headers,
         };
-        self.admit(Some(key), peer, head).await
+        self.admit(Some(key), peer, head, exchange).await
     }
 
     /// Returns an access key, or the session of [`Access::with_session`].
@@ -118,6 +119,7 @@ impl Access {
         access_key: Option<Arc<AccessKey>>,
         peer: Peer,
         head: Head<'_>,
+        exchange: &Exchange,
     ) -> S3Result<Context> {
         let Head {
             operation,
@@ -142,6 +144,7 @@ impl Access {
             }),
             action,
             lifecycle: None,
+            enforced_owner: None,
             peer,
             shared: self.0.clone(),
         };
@@ -153,10 +156,22 @@ impl Access {
         };
         let bucket = cx.bucket(name)?;
         let config = self.0.config(&bucket).await?;
+        if config.owner.is_some() {
+            exchange
+                .bucket
+                .get_or_init(|| gateway.metrics().buckets().meter(name));
+        }
         cx.lifecycle.clone_from(&config.lifecycle);
+        cx.enforced_owner = config.owner.filter(|_| config.is_owner_enforced);
         let is_declared = encryption::is_declared(gateway);
-        if let Err(error) = encryption::check(operation, headers, config.is_encrypted, is_declared)
+        let mut fits = encryption::check(operation, headers, config.is_encrypted, is_declared);
+        if config.is_owner_enforced
+            && action == PolicyAction::PutObject
+            && acl::is_asked_for(headers)
         {
+            fits = fits.and(Err(acl::disabled()));
+        }
+        if let Err(error) = fits {
             // A denial comes first, because this error may describe the bucket.
             if let (PolicyAction::PutObject, Some(key)) = (action, path.get_object_key()) {
                 Box::pin(cx.precheck(&cx.key(name, key)?, &[Action::Create])).await?;
@@ -215,7 +230,7 @@ impl S3Access for Access {
             uri,
             headers,
         };
-        let cx = match self.admit(signer, peer, head).await {
+        let cx = match self.admit(signer, peer, head, &exchange).await {
             Err(error) if is_anonymous => return Err(anonymous::conceal(error)),
             admitted => admitted?,
         };

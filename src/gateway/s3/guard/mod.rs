@@ -7,6 +7,7 @@
 //! - `xml`: the checks of an XML body that s3s lacks.
 //! - `query`, `signature`: the query string, and what a signature must cover.
 //! - `rewrite`: query names that stand for headers, and dates that s3s cannot parse.
+//! - `region`: signatures for the regions that s3s rejects.
 //! - `form`: turns the upload of an HTML form into a PutObject.
 //! - `operations`, `headers`: what is implemented.
 //! - `anonymous`: requests without a signature.
@@ -25,6 +26,7 @@ mod hooks;
 mod operations;
 mod query;
 mod received;
+mod region;
 mod rewrite;
 mod signature;
 mod xml;
@@ -36,6 +38,7 @@ pub use fuzz::fuzz_request;
 pub(crate) use hooks::{Access, Domains};
 pub(crate) use operations::{XML_BYTES_MAX, is_rename};
 pub(crate) use received::{admit, is_form};
+pub(crate) use region::RegionalSignature;
 pub(crate) use rewrite::{SecondPass, Verified};
 pub(crate) use signature::{claimed_key, is_version_2, take_session_token};
 pub(crate) use xml::{bucket_tags, require_known_elements};

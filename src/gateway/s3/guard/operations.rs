@@ -30,13 +30,14 @@ const COMMON: &str = "x-id AWSAccessKeyId Expires Signature X-Amz-Algorithm X-Am
     response-content-disposition response-content-encoding response-content-language \
     response-content-type response-expires";
 
-/// The query names with which S3 selects another operation, or another thing to read.
+/// The query names with which S3 or MinIO selects another operation, or another thing to read.
 const SUBRESOURCES: &str = "abac accelerate acl analytics annotation attributes cors delete \
     encryption intelligent-tiering inventory legal-hold lifecycle list-type location logging \
     metadataConfiguration metadataInventoryTable metadataJournalTable metadataTable metrics \
     notification object-lock ownershipControls partNumber policy policyStatus publicAccessBlock \
     renameObject replication requestPayment restore retention select session tagging torrent \
-    uploadId uploads versionId versioning versions website";
+    uploadId uploads versionId versioning versions website bucket-region lambdaArn \
+    replication-check replication-metrics replication-reset-status";
 
 /// Returns whether a request is served even if its operation does not know this query name. Only a
 /// read is: web pages add names that defeat caches, and mc asks for extensions of MinIO.
@@ -53,7 +54,7 @@ pub(super) fn is_ignored(method: &Method, name: &str) -> bool {
 /// Returns the query names of an operation, separated by spaces. `None`: it is not implemented.
 fn query_names(operation: &str) -> Option<&'static str> {
     Some(match operation {
-        "ListBuckets" => "bucket-region continuation-token max-buckets prefix",
+        "ListBuckets" => "continuation-token max-buckets prefix",
         "CreateBucket" | "HeadBucket" | "DeleteBucket" | "PutObject" | "CopyObject" => "",
         "GetBucketLocation" => "location",
         "GetBucketVersioning" | "PutBucketVersioning" => "versioning",
@@ -71,7 +72,9 @@ fn query_names(operation: &str) -> Option<&'static str> {
         "GetObjectLockConfiguration" | "PutObjectLockConfiguration" => "object-lock",
         "GetBucketReplication" => "replication",
         "GetBucketWebsite" => "website",
-        "GetBucketOwnershipControls" => "ownershipControls",
+        "GetBucketOwnershipControls"
+        | "PutBucketOwnershipControls"
+        | "DeleteBucketOwnershipControls" => "ownershipControls",
         "GetBucketCors" | "PutBucketCors" | "DeleteBucketCors" => "cors",
         "GetBucketNotificationConfiguration" | "PutBucketNotificationConfiguration" => {
             "notification"
@@ -170,9 +173,9 @@ fn ignores(operation: &str, header: &str) -> bool {
     match header.strip_prefix("x-amz-").unwrap_or_default() {
         "copy-source-range" => operation != "UploadPartCopy",
         "if-match-size" | "if-match-last-modified-time" => operation != "DeleteObject",
-        "if-match-initiated-time" => true,
+        rest if rest.starts_with("if-") => true,
         "source-expected-bucket-owner" => !is_copy,
-        "bucket-object-lock-enabled" => operation != "CreateBucket",
+        "bucket-object-lock-enabled" | "object-ownership" => operation != "CreateBucket",
         rest if rest.starts_with("object-lock-") => !matches!(
             operation,
             "PutObject" | "CopyObject" | "CreateMultipartUpload"

@@ -3,6 +3,7 @@
 
 use http::header::{AUTHORIZATION, DATE};
 use http::{HeaderMap, Uri};
+use ring::hmac;
 use s3s::{S3Result, s3_error};
 use time::OffsetDateTime;
 
@@ -17,7 +18,12 @@ const PRESIGNED_SECONDS_MAX: u32 = 7 * 24 * 3_600;
 const SKEW_SECONDS_MAX: u64 = 15 * 60;
 
 /// The settings of a bucket whose names version 2 does not sign. The holder of a URL could add one.
-const UNSIGNED_IN_V2: [&str; 3] = ["encryption", "policyStatus", "publicAccessBlock"];
+const UNSIGNED_IN_V2: [&str; 4] = [
+    "encryption",
+    "ownershipControls",
+    "policyStatus",
+    "publicAccessBlock",
+];
 
 /// The CRC32 of no bytes. The SDK for JavaScript adds it to a presigned URL, because it has no body
 /// at that time.
@@ -136,6 +142,16 @@ pub(crate) fn take_session_token<B>(request: &mut http::Request<B>) -> Option<St
         request.headers_mut().insert(NAME, value);
     }
     Some(token)
+}
+
+/// Returns the key of version 4 for the scope `DATE/REGION/SERVICE/aws4_request`.
+pub(super) fn signing_key(secret: &str, scope: &str) -> hmac::Key {
+    let new = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
+    let mut key = new(format!("AWS4{secret}").as_bytes());
+    for name in scope.split('/') {
+        key = new(hmac::sign(&key, name.as_bytes()).as_ref());
+    }
+    key
 }
 
 fn is_amz(name: &str) -> bool {

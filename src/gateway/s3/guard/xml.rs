@@ -24,6 +24,7 @@ const CHECKED: &[&str] = &[
     "legal-hold",
     "lifecycle",
     "object-lock",
+    "ownershipControls",
     "policy",
     "publicAccessBlock",
     "retention",
@@ -100,6 +101,7 @@ pub(super) fn outline(operation: &str) -> Option<(&'static str, &'static str)> {
             "NotificationConfiguration",
             "CloudFunctionConfiguration EventBridgeConfiguration QueueConfiguration TopicConfiguration",
         ),
+        "PutBucketOwnershipControls" => ("OwnershipControls", "Rule"),
         "PutBucketVersioning" => ("VersioningConfiguration", "MfaDelete Status"),
         "PutObjectLockConfiguration" => ("ObjectLockConfiguration", "ObjectLockEnabled Rule"),
         "PutObjectRetention" => ("Retention", "Mode RetainUntilDate"),
@@ -136,7 +138,15 @@ pub(crate) fn require_known_elements(operation: &str, xml: &[u8]) -> S3Result<()
                 b"Rule" if operation == "PutObjectLockConfiguration" => {
                     element.content::<dto::ObjectLockRule>().map(drop)
                 }
+                b"Rule" if operation == "PutBucketOwnershipControls" => {
+                    element.content::<dto::OwnershipControlsRule>().map(drop)
+                }
                 b"Rule" => element.content::<dto::ServerSideEncryptionRule>().map(drop),
+                b"QueueConfiguration" => element.content::<dto::QueueConfiguration>().map(drop),
+                b"TopicConfiguration" => element.content::<dto::TopicConfiguration>().map(drop),
+                b"CloudFunctionConfiguration" => element
+                    .content::<dto::LambdaFunctionConfiguration>()
+                    .map(drop),
                 _ => element.content::<String>().map(drop),
             }
         })

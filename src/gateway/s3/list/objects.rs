@@ -113,7 +113,7 @@ fn show(
                 e_tag: Some(summary.etag),
                 last_modified: Some(summary.modified),
                 size: Some(summary.size),
-                owner: with_owner.then(|| cx.owner(summary.owner)),
+                owner: with_owner.then(|| cx.object_owner(summary.owner)),
                 storage_class: Some(ObjectStorageClass::from_static(
                     ObjectStorageClass::STANDARD,
                 )),

@@ -145,7 +145,7 @@ fn write_item(
     };
     let key = Some(query.encoding.apply(key));
     let version_id = id_of(&entry, is_versioned);
-    let owner = Some(cx.owner(summary.owner));
+    let owner = Some(cx.object_owner(summary.owner));
     let is_latest = Some(!matches!(
         entry,
         ScanEntry::Version {

@@ -69,6 +69,9 @@ pub(crate) async fn put_object_acl(
     let key = cx.existing_key(&input.bucket, &input.key).await?;
     let canned = input.acl.as_ref().map(dto::ObjectCannedACL::as_str);
     let found = look_up(&cx, &key, input.version_id.as_deref()).await?;
+    if cx.enforced_owner.is_some() {
+        return Err(acl::disabled());
+    }
     let acl = acl::requested(canned, input.access_control_policy.as_ref(), found.owner)?;
     let cx = cx.with_acl(acl);
     let changed = if key.is_marker {

@@ -1,25 +1,21 @@
-//! Reads and changes the documents of buckets for a caller, and caches those that a gateway applies
-//! itself. None of the cached ones decides access.
+//! Caches the documents that a gateway applies itself. It decides no access by them.
 //!
 //! 1. A request obeys documents whose linearizable read began at most [`LEASE`] before it asked.
 //! 2. A change of a cached document is acknowledged only [`LEASE`] after its commit.
 //! 3. A request fails if the documents cannot be read.
 
+use super::changes::LEASE;
 use super::cors::Cors;
+use dfs_client::access::DocumentKind;
 use dfs_client::access::lifecycle::Lifecycle;
-use dfs_client::access::{DocumentKind, tags};
-use dfs_client::types::{DfsPath, Name, Versioning, Xattrs};
-use dfs_client::{BucketInfo, Client, Env, Error, Op, OpIds, Reason, Result};
+use dfs_client::types::{DfsPath, Name, Uid, Versioning, Xattrs};
+use dfs_client::{Client, Env, Error, OpIds, Reason, Result};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long a gateway uses the documents that it has read. Nodes of all versions must agree on it.
-const LEASE: Duration = Duration::from_secs(1);
-/// Allows for clocks that run at different rates.
-const LEASE_MARGIN: Duration = Duration::from_millis(50);
 /// The memory of all cached documents.
 const CACHE_BYTES_MAX: u64 = 16 << 20;
 /// What a bucket without documents takes in the cache.
@@ -41,6 +37,10 @@ pub struct Buckets {
 /// missing one.
 #[derive(Default)]
 pub struct BucketConfig {
+    /// `None`: there is no such bucket.
+    pub owner: Option<Uid>,
+    /// The bucket has the ownership controls `BucketOwnerEnforced`.
+    pub is_owner_enforced: bool,
     /// The CORS rules.
     pub cors: Option<Cors>,
     /// The bucket has a default encryption.
@@ -50,9 +50,12 @@ pub struct BucketConfig {
 }
 
 impl BucketConfig {
-    /// Returns whether the bucket has none of them.
+    /// Returns whether the bucket has none of the documents.
     pub fn is_empty(&self) -> bool {
-        self.cors.is_none() && !self.is_encrypted && self.lifecycle.is_none()
+        self.cors.is_none()
+            && !self.is_owner_enforced
+            && !self.is_encrypted
+            && self.lifecycle.is_none()
     }
 }
 
@@ -110,8 +113,9 @@ impl Buckets {
         versioning: Option<Versioning>,
     ) -> Result<()> {
         let objects = caller.objects();
+        let ids = &OpIds::Automatic;
         match objects
-            .create_bucket(bucket, xattrs.clone(), versioning)
+            .create_bucket(bucket, xattrs.clone(), versioning, ids)
             .await
         {
             Err(error) if matches!(error.reason, Some(Reason::NoSuchAncestor { .. })) => {
@@ -119,10 +123,14 @@ impl Buckets {
                     .objects()
                     .create_bucket_dir(&self.directory)
                     .await?;
-                objects.create_bucket(bucket, xattrs, versioning).await
+                objects
+                    .create_bucket(bucket, xattrs, versioning, ids)
+                    .await?
             }
-            result => result,
-        }
+            result => result?,
+        };
+        self.forget(bucket);
+        Ok(())
     }
 
     /// Returns the documents that a request must obey. It checks no permission.
@@ -177,67 +185,15 @@ impl Buckets {
         self.cache.remove(bucket);
     }
 
-    /// Waits until no gateway uses documents that it has read before now.
-    pub async fn wait_for_leases(&self) {
-        tokio::time::sleep(LEASE + LEASE_MARGIN).await;
-    }
-
-    /// Returns the text of a document, if the bucket has it.
-    ///
-    /// # Errors
-    /// `not_found`; `denied`.
-    pub async fn read(
-        &self,
-        caller: &Client,
-        bucket: &DfsPath,
-        kind: DocumentKind,
-    ) -> Result<Option<String>> {
-        let mut info = caller
-            .objects()
-            .bucket(bucket, Some(kind.read_action()))
-            .await?;
-        Ok(info.documents.remove(&kind))
-    }
-
-    /// Sets or removes a document, and returns once all gateways obey the change.
-    ///
-    /// # Errors
-    /// `not_found`; `denied`; `usage` if the text is not valid.
-    pub async fn write(
-        &self,
-        caller: &Client,
-        bucket: &DfsPath,
-        kind: DocumentKind,
-        mut text: Option<&str>,
-    ) -> Result<()> {
-        if let Some(given) = text {
-            let at_bucket = |error: Error| error.at(bucket);
-            kind.validate(bucket, given).map_err(at_bucket)?;
-            match kind {
-                DocumentKind::Cors => drop(Cors::parse(given).map_err(at_bucket)?),
-                DocumentKind::Tags if tags::parse(given)?.is_empty() => text = None,
-                _ => {}
-            }
-        }
-        let op = Op::SetDocument {
-            path: bucket.clone(),
-            kind,
-            text: text.map(str::to_owned),
-        };
-        caller.fs().change(op, &OpIds::Automatic).await?;
-        // Wait even if nothing has changed: an earlier attempt may have just committed.
-        if BucketInfo::FOR_GATEWAYS.contains(&kind) {
-            self.wait_for_leases().await;
-        }
-        Ok(())
-    }
-
     /// Returns the documents, and an estimate of their memory.
     async fn load(&self, bucket: &DfsPath) -> Result<(BucketConfig, u64)> {
-        let documents = self.client.objects().bucket(bucket, None).await?.documents;
+        let info = self.client.objects().bucket(bucket, None).await?;
+        let documents = info.documents;
         let text = |kind| documents.get(&kind);
         let lifecycle = text(DocumentKind::Lifecycle).and_then(|it| Lifecycle::parse(it).ok());
         let config = BucketConfig {
+            owner: Some(info.owner),
+            is_owner_enforced: text(DocumentKind::Ownership).is_some(),
             cors: text(DocumentKind::Cors).and_then(|it| Cors::parse(it).ok()),
             is_encrypted: text(DocumentKind::Encryption).is_some(),
             lifecycle: lifecycle.map(Arc::new),

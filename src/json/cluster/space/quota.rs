@@ -1,8 +1,10 @@
 //! Pure: the JSON form of quotas, and of the usage of owners.
 
-use dfs_core::types::{DfsPath, QuotaUnit, Uid};
+use dfs_core::config::units::parse_size;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{DfsPath, QuotaChange, QuotaUnit, Uid};
 use dfs_proto::quota::{QuotaInfo, QuotaSubject};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// Quotas with their usage.
@@ -85,4 +87,50 @@ pub struct OwnerUsageJson<'a> {
     pub uid: Uid,
     pub entries: u64,
     pub bytes: u64,
+}
+
+/// A change of a quota. A limit that is left out stays.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schema(as = QuotaChange)]
+pub struct QuotaChangeJson {
+    /// A size such as `100GiB`, or `none`.
+    bytes: Option<String>,
+    /// A number, or `none`.
+    entries: Option<String>,
+}
+
+impl QuotaChangeJson {
+    /// Returns the change.
+    ///
+    /// # Errors
+    /// `usage` for a bad value, or if there is none.
+    pub fn parse(&self) -> Result<QuotaChange> {
+        let change = QuotaChange {
+            bytes: self.bytes.as_deref().map(parse_bytes_limit).transpose()?,
+            entries: self
+                .entries
+                .as_deref()
+                .map(parse_entries_limit)
+                .transpose()?,
+        };
+        if change == QuotaChange::default() {
+            return Err(Error::usage("no limit was given").hint("give `bytes` or `entries`"));
+        }
+        Ok(change)
+    }
+}
+
+/// Parses a size, or `none` for no limit. The error is `usage`.
+pub fn parse_bytes_limit(text: &str) -> Result<Option<u64>> {
+    (text != "none")
+        .then(|| parse_size(text))
+        .transpose()
+        .map_err(|error| error.hint("write a size such as 100GiB, or `none`"))
+}
+
+/// Parses a number, or `none` for no limit. The error is `usage`.
+pub fn parse_entries_limit(text: &str) -> Result<Option<u64>> {
+    let limit = (text != "none").then(|| text.parse()).transpose();
+    limit.map_err(|_| Error::usage("expected a number, or `none`"))
 }

@@ -38,7 +38,11 @@ impl Auth {
     }
 
     /// Has the new CA certify a new key of the caller, with the rights of the certificate presented.
-    pub(crate) async fn reissue_caller(&self, caller: &Caller, request: Bytes) -> Result<Reissued> {
+    pub(crate) async fn reissue_caller(
+        self: &Arc<Self>,
+        caller: &Caller,
+        request: Bytes,
+    ) -> Result<Reissued> {
         let (subject, identity) = self.certificate_of(caller, &request)?;
         self.reissue_user(
             &subject,
@@ -51,7 +55,7 @@ impl Auth {
 
     /// Has the root leader certify a user's new key, on the strength of a certificate from `issuer`.
     pub(crate) async fn reissue_user(
-        &self,
+        self: &Arc<Self>,
         subject: &Subject,
         identity: IdentityId,
         request: Bytes,
@@ -201,7 +205,7 @@ impl Auth {
     }
 
     async fn reissue_as_leader(
-        &self,
+        self: &Arc<Self>,
         subject: &Subject,
         identity: IdentityId,
         request: &[u8],

@@ -171,6 +171,7 @@ fn a_grant_or_a_key_for_a_prefix_creates_its_ancestors_and_sees_nothing_else() {
     key.scope = Some(Scope {
         prefix: path("/b/x/y"),
         actions: KeyActions::default().with(KeyAction::Write),
+        policy: None,
     });
     for user in [bob(), key] {
         let mut shard = bucket(0o700, &["Allow bob s3:PutObject b/x/y/*"]);

@@ -6,6 +6,7 @@ use crate::schema::history::{
 };
 use crate::schema::keys;
 use dfs_core::types::{Gid, GroupId, Kind, Revision, TxnId, Uid};
+use dfs_proto::watch::{ObjectChange, ObjectVersion};
 
 #[test]
 fn change_details_encoding_is_stable() {
@@ -33,7 +34,22 @@ fn change_details_encoding_is_stable() {
     };
     let guards = vec![guard];
     let moved = Some(moved);
-    golden("change-details", &ChangeDetails { guards, moved });
+    let object = ObjectChange::Put(Box::new(ObjectVersion {
+        size: 5,
+        etag: None,
+        checksum: None,
+        version: None,
+        is_copy: true,
+    }));
+    let object = object.into();
+    golden(
+        "change-details",
+        &ChangeDetails {
+            guards,
+            moved,
+            object,
+        },
+    );
 }
 
 #[test]

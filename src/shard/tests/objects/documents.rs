@@ -168,6 +168,7 @@ fn a_key_for_a_part_of_a_bucket_finds_it_but_reads_no_document() {
         scope: Some(Scope {
             prefix: path(prefix),
             actions: KeyActions::ALL,
+            policy: None,
         }),
         ..ann()
     };

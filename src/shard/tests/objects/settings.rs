@@ -185,6 +185,7 @@ fn a_key_that_changes_no_settings_cannot_delete_them_with_their_bucket() {
     shard.user.scope = Some(Scope {
         prefix: path("/b"),
         actions: KeyActions::READ_ONLY.with(KeyAction::Delete),
+        policy: None,
     });
     let op = on_key("/b", ObjectStep::DeleteBucket);
     shard.rejected_with(

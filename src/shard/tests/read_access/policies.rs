@@ -184,6 +184,7 @@ fn no_read_leaves_the_prefix_of_an_administrators_key() {
     let scope = Scope {
         prefix: path("/other"),
         actions: KeyActions::ALL,
+        policy: None,
     };
     let key = Principal {
         scope: Some(scope),

@@ -167,7 +167,11 @@ fn a_key_without_settings_removes_no_versioned_tree() {
     shard.op(set_versioning("/v", Versioning::Enabled));
     let prefix = path("/v");
     let actions = KeyActions::default_for(&prefix, false);
-    shard.user.scope = Some(Scope { prefix, actions });
+    shard.user.scope = Some(Scope {
+        prefix,
+        actions,
+        policy: None,
+    });
     assert_eq!(
         shard.rejected(remove("/v", Removal::EmptyDir)).code(),
         Code::Denied

@@ -196,11 +196,11 @@ async fn step(session: &Session, rng: &mut StdRng) -> Result<()> {
         match session
             .client
             .objects()
-            .create_bucket(&dir, Xattrs::default(), None)
+            .create_bucket(&dir, Xattrs::default(), None, &OpIds::Automatic)
             .await
         {
             Err(error) if error.code == Code::Exists => {}
-            created => created?,
+            created => drop(created?),
         }
         session.objects.lock().buckets[session.bucket].is_created = true;
     }

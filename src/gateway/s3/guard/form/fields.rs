@@ -97,6 +97,11 @@ fn header_of(field: &str) -> S3Result<Option<&str>> {
         | "x-amz-content-sha256"
         | "x-amz-decoded-content-length"
         | "x-amz-trailer" => return Err(not_implemented(format_args!("{field} in a form"))),
+        _ if field.starts_with("x-minio-") => {
+            return Err(not_implemented(format_args!(
+                "this extension of MinIO ({field})"
+            )));
+        }
         "cache-control"
         | "content-disposition"
         | "content-encoding"

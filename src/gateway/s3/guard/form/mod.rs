@@ -179,5 +179,7 @@ impl Form {
 
 /// Returns whether a header would change what a PUT does. The policy does not cover headers.
 fn is_instruction(name: &str) -> bool {
-    name.starts_with("if-") || (name.starts_with("x-amz-") && name != "x-amz-user-agent")
+    name.starts_with("if-")
+        || name.starts_with("x-minio-")
+        || (name.starts_with("x-amz-") && name != "x-amz-user-agent")
 }

@@ -7,6 +7,7 @@ use ring::hmac;
 use s3s::{S3Result, s3_error};
 
 use super::fields::{Fields, invalid};
+use crate::guard::signature::signing_key;
 
 /// A signature that is not verified yet.
 pub(super) struct Signature<'a> {
@@ -81,13 +82,4 @@ fn credential(fields: &Fields) -> S3Result<(&str, &str)> {
             "must be KEY/DATE/REGION/s3/aws4_request, with the day of x-amz-date",
         )),
     }
-}
-
-fn signing_key(secret: &str, scope: &str) -> hmac::Key {
-    let new = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
-    let mut key = new(format!("AWS4{secret}").as_bytes());
-    for name in scope.split('/') {
-        key = new(hmac::sign(&key, name.as_bytes()).as_ref());
-    }
-    key
 }

@@ -11,6 +11,9 @@ import { sizeOf } from "./list.js";
 import { Search } from "./search.js";
 import { NewSnapshot, RemoveSnapshot, Restore, Snapshots } from "./snapshots.js";
 
+/** The entries that the question before a deletion names. */
+const NAMED_MAX = 100;
+
 function child(directory, name) {
   if (name.includes("/") || name === "." || name === "..") {
     throw new Error("a name cannot contain `/`, or be `.` or `..`");
@@ -36,25 +39,59 @@ function Rename({ path, entry, onClose }) {
   <//>`;
 }
 
-function Remove({ path, entry, onClose }) {
+/** Removes a directory with all that is in it, or the version of a file that the list has shown. */
+function removeEntry({ path, kind, etag }) {
+  const target = kind === "dir" ? url("dirs", path, { recursive: true }) : url("files", path);
+  return request("DELETE", target, { headers: etag ? { "If-Match": `"${etag}"` } : {} });
+}
+
+/** Says where an entry of this directory goes when it is deleted. */
+function useConsequence(path) {
   const { data, error } = useLoad((signal) => get(url("versioning", path), signal), []);
+  if (!data && !error) return null;
+  return data && data.versioning !== "off"
+    ? "This directory is versioned, so all versions stay behind a delete marker."
+    : "It goes to the trash, unless the policy of this directory has turned the trash off: then it is erased for good.";
+}
+
+function RemoveChecked({ path, entries, onClose }) {
+  const consequence = useConsequence(path);
+  const [left, setLeft] = useState(entries);
+  async function remove() {
+    const failed = [];
+    let failure;
+    for (const entry of left) {
+      // Without a node or a quorum, each further request would only wait.
+      if (failure?.isTransient) failed.push(entry);
+      else await removeEntry(entry).catch((error) => (failed.push(entry), (failure = error)));
+    }
+    if (!failure) return show({ text: `Deleted ${plural(entries.length, "entry", "entries")}.` });
+    setLeft(failed);
+    failure.message = `${plural(failed.length, "entry was", "entries were")} not deleted: ${failure.message}`;
+    throw failure;
+  }
+  const item = ({ name, kind }) => html`<li key=${name}>
+    <${Icon} name=${kind === "dir" ? "files" : "file"} />
+    <p><${Name} of=${name} />${kind === "dir" && " and everything in it"}</p>
+  </li>`;
+  return html`<${Dialog} title="Delete ${plural(left.length, "entry", "entries")}?" action="Delete" kind="danger"
+    onSubmit=${remove} onClose=${onClose}>
+    <ul class="trash matches">${left.slice(0, NAMED_MAX).map(item)}</ul>
+    <p>${left.length > NAMED_MAX && `And ${plural(left.length - NAMED_MAX, "other")}. `}Each is deleted. ${consequence}</p>
+  <//>`;
+}
+
+function Remove({ path, entry, onClose }) {
+  const consequence = useConsequence(path);
   const isDirectory = entry.kind === "dir";
   async function remove() {
-    const headers = entry.etag ? { "If-Match": `"${entry.etag}"` } : {};
-    const target = isDirectory
-      ? url("dirs", entry.path, { recursive: true })
-      : url("files", entry.path);
-    const { trash_ms: kept, delete_marker: isMarked } = await request("DELETE", target, { headers });
+    const { trash_ms: kept, delete_marker: isMarked } = await removeEntry(entry);
     const name = visible(entry.name);
     if (isMarked && isDirectory) show({ text: `Deleted the files in ${name}. It stays, with their versions.` });
     else if (isMarked) show({ text: `Deleted ${name}. Its versions are kept; undelete it under Trash.` });
     else if (kept) show({ text: `Deleted ${name}. It stays in the trash for up to ${duration(kept)}.` });
     else show({ text: `Deleted ${name} for good.` });
   }
-  const consequence =
-    data && data.versioning !== "off"
-      ? "This directory is versioned, so all versions stay behind a delete marker."
-      : "It goes to the trash, unless the policy of this directory has turned the trash off: then it is erased for good.";
   const below = entry.entries
     ? `${plural(entry.entries, "entry", "entries")}, ${sizeOf(entry)}`
     : null;
@@ -63,7 +100,7 @@ function Remove({ path, entry, onClose }) {
     onSubmit=${remove} onClose=${onClose}>
     <p><strong><${Name} of=${entry.name} /></strong>
       ${isDirectory && " and everything in it"}${below && ` (${below})`}
-      ${" "}will be deleted. ${(data || error) && consequence}</p>
+      ${" "}will be deleted. ${consequence}</p>
   <//>`;
 }
 
@@ -107,6 +144,7 @@ export const DIALOGS = {
   mkdir: NewDirectory,
   rename: Rename,
   remove: Remove,
+  removeChecked: RemoveChecked,
   trash: Trash,
   search: Search,
   access: Access,

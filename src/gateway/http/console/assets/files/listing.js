@@ -10,7 +10,7 @@ import { pause, RETRY_MS, Store } from "../lib/ui.js";
 
 const PAGE_ENTRIES = 500;
 /** Pages this many rows beyond the screen count as in view. */
-const MARGIN_ROWS = 200;
+export const MARGIN_ROWS = 200;
 /** The least time between two refreshes, which bounds the load that a busy directory causes. */
 const REFRESH_MS = 400;
 

@@ -1,6 +1,6 @@
 // The file browser: one directory, the actions on it, and the details of one entry.
 
-import { get, nameOf, parentOf, pathsTo, snapshotOf, url } from "../lib/api.js";
+import { download, get, nameOf, parentOf, pathsTo, snapshotOf, url } from "../lib/api.js";
 import { count, plural } from "../lib/format.js";
 import { filesLink } from "../lib/route.js";
 import { html, useEffect, useMemo, useRef, useState, useStore } from "../lib/ui.js";
@@ -8,12 +8,13 @@ import { report } from "../parts/dialog.js";
 import { Badge, Button, Empty, Failure, IconButton, Loading, Name, Notice } from "../parts/widgets.js";
 import { Details } from "./details.js";
 import { DIALOGS } from "./dialogs.js";
-import { List } from "./list.js";
+import { BY_NAME, isByName, List, sorted } from "./list.js";
 import { Listing } from "./listing.js";
 import { chosenItems, droppedItems, enqueue } from "./queue.js";
 
 /** Keeps the bounds of a search within the longest name, 255 bytes. */
 const SEARCH_CHARACTERS_MAX = 80;
+const NO_NAMES = new Set();
 
 /** Returns the key's prefix, or else an ordinary user's home directory if there is one. */
 async function startOf({ admin, user, key }) {
@@ -75,6 +76,19 @@ function Placeholder({ entries, error, search, mayWrite }) {
     <//>`;
 }
 
+function Selection({ entries, mayWrite, onRemove, onClear }) {
+  const files = entries.filter((it) => it.kind === "file");
+  async function downloadAll() {
+    for (const { path, version } of files) await download(path, version);
+  }
+  return html`<div class="actions" role="group" aria-label="Selection">
+    <strong>${count(entries.length)} selected</strong>
+    ${files.length > 0 && html`<${Button} icon="download" onClick=${() => report(downloadAll())}>Download ${plural(files.length, "file")}<//>`}
+    ${mayWrite && html`<${Button} icon="trash" onClick=${onRemove}>Delete selected<//>`}
+    <${IconButton} icon="close" label="Clear the selection" onClick=${onClear} />
+  </div>`;
+}
+
 function Browser({ me, path }) {
   const { key } = me;
   const snapshot = snapshotOf(path);
@@ -82,7 +96,7 @@ function Browser({ me, path }) {
   const ref = useRef();
   // The search, the selection and the dialog belong to one directory.
   const [state, setState] = useState({});
-  const { search = "", selected, dialog } = state.path === path ? state : {};
+  const { search = "", selected, dialog, checked = NO_NAMES } = state.path === path ? state : {};
   const change = (fields) =>
     setState((last) => ({ ...(last.path === path && last), path, ...fields }));
   useEffect(() => change({}), [path]);
@@ -92,12 +106,26 @@ function Browser({ me, path }) {
   const isOver = useDrop(path, mayWrite);
   const entry = selected && entries?.find((it) => it.name === selected);
   const Dialog = DIALOGS[dialog?.name];
+  const [order, setOrder] = useState(BY_NAME);
+  const rows = useMemo(() => sorted(entries ?? [], order), [entries, order]);
+  // A name that has left the list is no longer selected, and a new entry of that name is not either.
+  const chosen = useMemo(() => rows.filter((it) => checked.has(it.name)), [rows, checked]);
+  useEffect(() => {
+    if (chosen.length < checked.size) change({ checked: new Set(chosen.map((it) => it.name)) });
+  }, [chosen]);
+  function onCheck(some, isChecked) {
+    const names = new Set(checked);
+    for (const { name } of some) names[isChecked ? "add" : "delete"](name);
+    change({ checked: names });
+  }
+  const partial = isByName(order) ? "scroll for more" : "only these are sorted";
 
   function onAction(name, entry) {
     if (name === "up") location.hash = filesLink(path === key.prefix ? path : parentOf(path));
     else if (name === "open" && entry.kind === "dir") location.hash = filesLink(entry.path);
     else if (name === "open" || name === "details") change({ selected: entry.name });
     else if (name === "reveal") reveal(entry);
+    else if (name === "removeChecked") mayWrite && change({ dialog: { name, entries: chosen } });
     else if (mayWrite || !["rename", "remove"].includes(name)) change({ dialog: { name, entry } });
   }
   function reveal({ path, name }) {
@@ -136,7 +164,8 @@ function Browser({ me, path }) {
       title=${entries ? "This list may be out of date." : "Cannot list this directory."} error=${error} />
     <div class="browser" ref=${ref}>
       <div class="card list ${isOver ? "drop-target" : ""}">
-        <${List} listing=${listing} entries=${entries ?? []} isComplete=${isComplete}
+        <${List} listing=${listing} entries=${rows} isComplete=${isComplete}
+          order=${order} onOrder=${setOrder} checked=${checked} onCheck=${onCheck}
           selected=${selected} onAction=${onAction}>
           <${Placeholder} entries=${entries} error=${error} search=${search} mayWrite=${mayWrite} />
         <//>
@@ -145,8 +174,13 @@ function Browser({ me, path }) {
             entries &&
             (isComplete
               ? plural(entries.length, "entry", "entries")
-              : `${count(entries.length)} entries so far; scroll for more`)
+              : `${count(entries.length)} entries so far; ${partial}`)
           }</small>
+          ${
+            chosen.length > 0 &&
+            html`<${Selection} entries=${chosen} mayWrite=${mayWrite}
+            onRemove=${() => onAction("removeChecked")} onClear=${() => change({ checked: NO_NAMES })} />`
+          }
           ${entries && html`<${Badge} tone=${isLive ? "good" : "info"}>${isLive ? "Live" : "Not live"}<//>`}
         </footer>
       </div>
@@ -158,7 +192,7 @@ function Browser({ me, path }) {
     </div>
     ${
       Dialog &&
-      html`<${Dialog} path=${path} entry=${dialog.entry} mayWrite=${mayWrite} changes=${changes}
+      html`<${Dialog} path=${path} entry=${dialog.entry} entries=${dialog.entries} mayWrite=${mayWrite} changes=${changes}
       mayConfigure=${mayWrite && me.mayConfigure}
       top=${key.prefix} onAction=${onAction} onClose=${() => (change({ dialog: null }), listing.invalidate())} />`
     }`;

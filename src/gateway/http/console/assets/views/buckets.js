@@ -1,10 +1,13 @@
-// Lists and creates S3 buckets, and edits their documents.
+// Lists and creates S3 buckets, and edits their documents and quotas.
 
 import { get, request, url } from "../lib/api.js";
+import { bytes, count } from "../lib/format.js";
 import { filesLink } from "../lib/route.js";
 import { html, useLoad, useState } from "../lib/ui.js";
-import { Dialog, Field, report, show } from "../parts/dialog.js";
-import { Button, Card, Empty, Loaded, Name, Table } from "../parts/widgets.js";
+import { Dialog, Field, report, show, useDialog } from "../parts/dialog.js";
+import { Badge, Button, Card, Empty, Loaded, Name, Table } from "../parts/widgets.js";
+import { Lifecycle } from "./lifecycle.js";
+import { EditQuota } from "./quotas.js";
 import { Versioning } from "./versioning.js";
 
 const DOCUMENTS = {
@@ -20,6 +23,8 @@ const BLOCKS = {
   BlockPublicPolicy: "Reject a new public policy",
   RestrictPublicBuckets: "Ignore public statements of the policy",
 };
+/** The badge for each value of a bucket's `public`. */
+const STATES = { true: ["warning", "Public"], false: ["good", "Not public"], null: ["info", "Unknown"] };
 
 const examples = (name) => ({
   lifecycle: { Rules: [{ ID: "tmp", Status: "Enabled", Filter: { Prefix: "tmp/" }, Expiration: { Days: 30 } }] },
@@ -35,15 +40,25 @@ const examples = (name) => ({
 
 const indented = (json) => (json ? JSON.stringify(json, null, 2) : "");
 
-function Edit({ name, kind, stored, onClose }) {
+async function save(name, kind, text) {
+  await request("PUT", url("buckets", `/${name}/${kind}`), { json: { text } });
+  const isDelayed = kind === "lifecycle" && text;
+  show({ text: isDelayed ? "The rules first run in about an hour." : "The change is in force." });
+}
+
+function NewBucket({ onClose }) {
+  const create = ({ name }) => request("PUT", `v1/buckets/${encodeURIComponent(name)}`);
+  return html`<${Dialog} title="New bucket" action="Create bucket" onSubmit=${create} onClose=${onClose}>
+    <${Field} label="Name" name="name" required note="Only you can use it until you set a policy." />
+  <//>`;
+}
+
+function Edit({ name, kind, stored, onSave, onClose }) {
   const [draft, setDraft] = useState(indented(stored));
   const example = examples(name)[kind];
-  async function save(fields) {
+  function submit(fields) {
     const flags = Object.fromEntries(Object.keys(BLOCKS).map((it) => [it, it in fields]));
-    const text = example ? draft.trim() || null : JSON.stringify(flags);
-    await request("PUT", url("buckets", `/${name}/${kind}`), { json: { text } });
-    const isDelayed = kind === "lifecycle" && text;
-    show({ text: isDelayed ? "The rules first run in about an hour." : "The change is in force." });
+    return onSave(example ? draft.trim() || null : JSON.stringify(flags));
   }
   const flag = ([it, label]) =>
     html`<label class="check"><input type="checkbox" name=${it} defaultChecked=${stored?.[it]} />${label}</label>`;
@@ -52,55 +67,57 @@ function Edit({ name, kind, stored, onClose }) {
       <small>Leave it empty to remove the setting.</small>
     </label>
     ${!draft && html`<${Button} onClick=${() => setDraft(indented(example))}>Insert an example<//>`}`;
-  return html`<${Dialog} title="${DOCUMENTS[kind]} of ${name}" action="Save" onSubmit=${save} onClose=${onClose}>
+  return html`<${Dialog} title="${DOCUMENTS[kind]} of ${name}" action="Save" onSubmit=${submit} onClose=${onClose}>
     ${example ? editor : Object.entries(BLOCKS).map(flag)}
   <//>`;
 }
 
-/** A key that is limited to one bucket cannot list the others. */
-async function load({ prefix }, after, signal) {
-  const { directory } = await get(url("buckets"), signal);
-  if (prefix.replace(/\/[^/]*$/, "") === directory) return { entries: [await get(url("entries", prefix), signal)] };
-  return get(url("dirs", directory, { after }), signal).catch((error) =>
-    error.status === 404 ? { entries: [] } : Promise.reject(error),
-  );
+function Row({ bucket, children }) {
+  const { name, path, owner, objects, max_bytes, max_entries } = bucket;
+  const [tone, state] = STATES[bucket.public];
+  return html`<tr class="bucket">
+    <td><a href=${filesLink(path)}><${Name} of=${name} /></a><small>${owner}</small></td>
+    <td><${Badge} tone=${tone}>${state}<//></td>
+    <td data-label="Objects">${count(objects)}${max_entries !== null && html`<small> quota ${count(max_entries)}</small>`}</td>
+    <td>${bytes(bucket.bytes)}${max_bytes !== null && html`<small> quota ${bytes(max_bytes)}</small>`}</td>
+    <td class="wide"><div class="settings">${children}</div></td>
+  </tr>`;
 }
 
 export function Buckets({ me }) {
   const [after, setAfter] = useState(null);
-  const result = useLoad((signal) => load(me.key, after, signal), [after]);
-  const [dialog, setDialog] = useState(null);
-  const close = () => setDialog(null);
+  const result = useLoad((signal) => get(url("buckets", "", { after }), signal), [after]);
+  const [dialog, open] = useDialog(result.reload);
   async function edit(name, kind) {
-    const { text } = await get(url("buckets", `/${name}/${kind}`));
-    setDialog(html`<${Edit} key=${name + kind} name=${name} kind=${kind} stored=${JSON.parse(text)} onClose=${close} />`);
+    const stored = JSON.parse((await get(url("buckets", `/${name}/${kind}`))).text);
+    const onSave = (text) => save(name, kind, text);
+    const onJson = (stored) => open(Edit, { name, kind, stored, onSave });
+    if (kind === "lifecycle") open(Lifecycle, { name, stored, onSave, onJson });
+    else onJson(stored);
   }
-  async function editVersioning(name, path) {
-    const stored = await get(url("versioning", path));
-    setDialog(html`<${Versioning} key=${name} name=${name} path=${path} stored=${stored} onClose=${close} />`);
-  }
-  const create = ({ name }) => request("PUT", `v1/buckets/${encodeURIComponent(name)}`).then(result.reload);
-  const form = html`<${Dialog} title="New bucket" action="Create bucket" onSubmit=${create} onClose=${close}>
-    <${Field} label="Name" name="name" required note="Only you can use it until you set a policy." />
-  <//>`;
-  const actions = (name, path) => [
-    html`<${Button} onClick=${() => report(editVersioning(name, path))}>Versioning<//> `,
+  const editVersioning = async ({ name, path }) =>
+    open(Versioning, { name, path, stored: await get(url("versioning", path)) });
+  const actions = (bucket) => [
+    me.admin && html`<${Button} onClick=${() => open(EditQuota, { quota: bucket })}>Quota<//>`,
+    html`<${Button} onClick=${() => report(editVersioning(bucket))}>Versioning<//>`,
     Object.entries(DOCUMENTS).map(
-      ([kind, label]) => html`<${Button} onClick=${() => report(edit(name, kind))}>${label}<//> `,
+      ([kind, label]) => html`<${Button} onClick=${() => report(edit(bucket.name, kind))}>${label}<//>`,
     ),
   ];
-  const row = ({ name, path, owner }) => html`<tr key=${name}>
-    <td class="wide"><a href=${filesLink(path)}><${Name} of=${name} /></a></td>
-    <td>${owner}</td>
-    <td>${me.mayConfigure && (me.admin || !owner || owner === me.user) && actions(name, path)}</td>
-  </tr>`;
-  const table = ({ entries, next }) =>
-    entries.length
-      ? html`<${Table} label="Buckets" wraps headings=${["Name", "Owner", "Settings"]}>
-          ${entries.filter((it) => it.kind === "dir").map(row)}
-        <//>${next && html`<${Button} onClick=${() => setAfter(next)}>Next page<//>`}`
+  const row = (it) => html`<${Row} key=${it.name} bucket=${it}>
+    ${me.mayConfigure && (me.admin || it.owner === me.user) && actions(it)}
+  <//>`;
+  const table = ({ buckets, next }) =>
+    buckets.length
+      ? html`<${Table} label="Buckets" wraps headings=${["Name", "Access", "Objects", "Size", "Settings"]}>
+          ${buckets.map(row)}
+        <//>
+        <footer>
+          <small>Single objects may be public in any bucket. Access, under Files, lists them.</small>
+          ${next && html`<${Button} onClick=${() => setAfter(next)}>Next page<//>`}
+        </footer>`
       : html`<${Empty} icon="buckets" title="No buckets">S3 clients keep their objects in buckets.<//>`;
-  const add = html`<${Button} kind="primary" icon="add" onClick=${() => setDialog(form)}>New bucket<//>`;
+  const add = html`<${Button} kind="primary" icon="add" onClick=${() => open(NewBucket)}>New bucket<//>`;
   return html`<${Card} title="S3 buckets" aside=${me.mayWrite && add}>
       <${Loaded} result=${result} what="the buckets">${table}<//>
     <//>${dialog}`;
