@@ -27,6 +27,7 @@ _NAMES = [
     "snapshots",
     "growth",
     "buckets",
+    "events",
     "versioning",
     "migration",
     "python",

@@ -42,14 +42,14 @@ def _free_address():
 
 
 @contextlib.contextmanager
-def minio(directory, bucket, drives=(), parity=0):
+def minio(directory, bucket, drives=(), parity=0, settings=None):
     """Yields the `aws_env` of the root user of a MinIO that has this bucket. By default it has one drive."""
     provide("need_conda", MINIO)
     address = _free_address()
     user = "root"
     password = "root-password"
     env = {"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": password, "HOME": str(directory)}
-    env |= {"MINIO_CI_CD": "1", "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
+    env |= {"MINIO_CI_CD": "1", "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"} | (settings or {})
     if parity:
         env["MINIO_STORAGE_CLASS_STANDARD"] = f"EC:{parity}"
     server = ["minio", "server", "--address", address, *(drives or [directory / "minio"])]

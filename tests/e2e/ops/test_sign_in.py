@@ -1,13 +1,15 @@
 """Signing in through a real OpenID Connect provider, and revoking identities."""
 
 import base64
+import contextlib
 import json
+import os
 import subprocess
 import time
 
 import pytest
 
-from e2e.harness import Key, until
+from e2e.harness import Key, Mount, until, why_no_fuse
 from e2e.harness.provider import Provider
 from e2e.harness.sessions import aws_client, failure, with_web_token
 
@@ -91,6 +93,49 @@ def test_an_identity_renews_only_through_the_provider(provider):
         finally:
             watch.kill()
     assert is_locked_out(cluster, ann)
+
+
+@pytest.mark.skipif(bool(why_no_fuse()), reason="needs FUSE")
+def test_a_mount_outlasts_the_lifetime_until_its_identity_is_revoked(provider):
+    cluster = provider.cluster
+    trust(provider, "--lifetime", "20s")
+    provider.set_account("u1", "ann", ["eng"])
+    cluster.dfs("mkdir", "--mode", "777", "/open")
+    ann, _ = provider.login("u1", "ann.dfs")
+    first_expiry = time.time() + 20
+    with contextlib.closing(Mount(cluster, "/open", flags=ann)) as mount:
+        mount.start()
+        with open(mount.path / "log", "wb", buffering=0) as log:
+
+            def write():
+                log.write(b"line\n")
+                os.fsync(log.fileno())
+                return time.time() > first_expiry + 2
+
+            until(write, "the first certificate has expired", interval=0.5)
+        assert cluster.json("stat", "/open/log")["owner"] == "ann"
+        (identity,) = cluster.json("identity", "ls")
+        cluster.dfs("identity", "revoke", "--yes", identity["identity"])
+        with pytest.raises(PermissionError):
+            (mount.path / "later").mkdir()
+
+
+def test_a_restore_keeps_accounts_bound_and_users_disabled(provider, new_cluster, tmp_path):
+    cluster, other = provider.cluster, new_cluster(1)
+    provider.set_account("u1", "ann", ["eng"])
+    uid = cluster.json(*provider.login("u1", "ann.dfs")[0], "whoami")["uid"]
+    cluster.login("bob")
+    cluster.dfs("user", "disable", "bob")
+    cluster.dfs("backup", "create", "/", tmp_path / "repository")
+    for _ in range(2):
+        other.dfs("backup", "restore", "--accounts", tmp_path / "repository", "latest", "dfs:/")
+    assert [it["name"] for it in other.json("user", "ls") if it["disabled"]] == ["bob"]
+
+    provider.cluster = other
+    trust(provider)
+    provider.set_account("u1", "renamed", ["eng"])
+    me = other.json(*provider.login("u1", "ann.dfs")[0], "whoami")
+    assert (me["user"], me["uid"]) == ("ann", uid)
 
 
 def test_revoking_one_identity_ends_its_connections_keys_and_sessions(provider):

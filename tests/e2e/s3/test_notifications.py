@@ -166,10 +166,34 @@ def test_a_dead_webhook_is_reported_and_gets_its_backlog_later(new_cluster, stat
         assert why in listing
         for secret in ["secret-path", "bearer-token"]:
             assert secret not in listing + cluster.nodes[0].log() + cluster.dfs("audit", status=None).stdout.decode()
+        cluster.nodes[0].kill()
+        cluster.nodes[0].start()
         dead.status = 200
         assert [it.key for it in dead.take(20)] == [f"{number:02}" for number in range(20)]
         assert {path for path, _ in dead.requests} == {"/secret-path"}
         cluster.wait_for_status(lambda status: not is_reported(status), "the backlog is gone")
+
+
+def test_a_gap_is_reported_and_the_events_go_on(new_cluster):
+    cluster = new_cluster(1)
+    key = cluster.key(user="ann")
+    s3, bucket = cluster.s3(key=key), cluster.bucket(key)
+    inner = f"/s3/{bucket}/inner"
+    with Receiver(cluster, "hook") as receiver:
+        receiver.subscribe(s3, bucket)
+        cluster.dfs("user", "disable", "ann")
+        until(lambda: b"ann is disabled" in cluster.dfs("webhook", "ls").stdout, "the delivery has stopped")
+        # Without the policy of that time, the shard cannot tell which of these changes ann may see.
+        policy = {"Statement": {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "*"}}
+        cluster.dfs("mkdir", inner)
+        cluster.dfs("bucket", "set", inner, "policy", "-", input=json.dumps(policy).encode())
+        cluster.dfs("put", "-", f"{inner}/f", input=b"text")
+        cluster.dfs("rm", "-r", "--purge", "--yes", inner)
+        cluster.dfs("user", "enable", "ann")
+        assert shown(receiver.take(1)) == ["Resync "]
+        s3.put_object(Bucket=bucket, Key="later")
+        assert shown(receiver.take(1)) == ["Put later"]
+        cluster.wait_for_status(lambda status: "webhook_gap" in [it["code"] for it in status["checks"]], "a warning")
 
 
 def listing(s3, bucket, prefix=""):

@@ -5,6 +5,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from e2e.harness import Key, error_of, keys_of, wire
+from e2e.harness.sessions import ROLE, aws_client
 
 WRONG_SIGNATURE = (403, "SignatureDoesNotMatch")
 
@@ -45,3 +46,9 @@ def test_boto3_creates_uploads_and_presigns_in_such_a_region(cluster, bucket):
     assert (response.body, response.headers["content-type"]) == (b"text", "a/b; c")
     longer = url.query.replace("Expires=3600", "Expires=3601")
     assert cluster.raw("GET", f"{url.path}?{longer}", signed=False).error == WRONG_SIGNATURE
+
+
+def test_sts_and_its_sessions_work_in_such_a_region(cluster, bucket):
+    sts = aws_client(cluster, "sts", cluster.admin_key, region_name="RegionOne")
+    session = sts.assume_role(**ROLE)["Credentials"]
+    aws_client(cluster, "s3", session, region_name="RegionOne").put_object(Bucket=bucket, Key="k", Body=b"text")

@@ -164,6 +164,9 @@ def test_a_policy_that_allows_everything_changes_nothing_and_grants_nothing(clus
     assert "session-bucket" in [it["Name"] for it in s3.list_buckets()["Buckets"]]
     s3.put_object(**own, Key="d/", Body=b"")
     s3.delete_object(**own, Key="d/")
+    s3.put_object(**own, Key="public", ACL="public-read")
+    s3.delete_object(**own, Key="public")
+    s3.put_bucket_ownership_controls(**own, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]})
     s3.put_bucket_tagging(**own, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
     s3.put_bucket_versioning(**own, VersioningConfiguration={"Status": "Enabled"})
     version = s3.put_object(**own, Key="k", Tagging="a=b")["VersionId"]
