@@ -18,7 +18,7 @@ cat >"$work/Cargo.toml" <<'TOML'
 [package]
 name = "finding"
 edition = "2024"
-rust-version = "1.95"
+rust-version = "1.100"
 
 [dependencies]
 object_store = { version = "=0.14.3", default-features = false, features = ["aws-core"] }

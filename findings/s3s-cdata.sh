@@ -18,7 +18,7 @@ cat >"$work/Cargo.toml" <<'TOML'
 [package]
 name = "finding"
 edition = "2024"
-rust-version = "1.95"
+rust-version = "1.100"
 
 [dependencies]
 s3s = "=0.14.1"

@@ -20,7 +20,7 @@ cat >"$work/Cargo.toml" <<'TOML'
 [package]
 name = "finding"
 edition = "2024"
-rust-version = "1.95"
+rust-version = "1.100"
 
 [dependencies]
 async-trait = "0.1"

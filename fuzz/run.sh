@@ -18,7 +18,7 @@ seconds=${1:-60}
 targets=("${@:2}")
 [ ${#targets[@]} -gt 0 ] || mapfile -t targets < <(basename -s .rs fuzz/fuzz_targets/*.rs)
 
-command -v cargo-fuzz >/dev/null || need_crate cargo-fuzz@0.13.1 --debug
+command -v cargo-fuzz >/dev/null || need_crate cargo-fuzz@0.13.2 --debug
 
 # Lets the stable compiler accept the instrumentation flags.
 export RUSTC_BOOTSTRAP=1

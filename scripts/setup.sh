@@ -117,11 +117,24 @@ want_browser() { want "${CHROMIUM:-chromium}" chromium; }
 
 install_npm() { npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$prefix" "$@"; }
 
+# is_at_least MINIMUM VERSION: compares two version numbers.
+is_at_least() { printf '%s\n' "$1" "$2" | sort -CV; }
+
+# Takes Node.js and npm from conda-forge unless they are installed and new enough. Debian's are too old.
+need_node() {
+    local major=26
+    if hash node npm 2>/dev/null && is_at_least $major "$(node --print process.versions.node)"; then return; fi
+    if ! command -v micromamba >/dev/null; then
+        echo "setup: install Node.js $major or newer with npm (https://nodejs.org), or micromamba" >&2
+        return 1
+    fi
+    need_conda nodejs=$major
+}
+
 # An OpenID Connect provider, for the tests of signing in.
 need_oidc_provider() {
-    need node nodejs
-    need npm npm
-    install_once oidc-provider install_npm oidc-provider@9.16.1
+    need_node
+    install_once oidc-provider install_npm oidc-provider@9.17.0
     export OIDC_MODULES=$prefix/node_modules
 }
 
@@ -181,12 +194,19 @@ unpack_packages() (
 # dependency_of PACKAGE PREFIX: prints the dependency whose name starts like that.
 dependency_of() { apt-cache depends "$1" | sed -n "s/^ *Depends: \($2.*\)/\1/p"; }
 
-# Unpacks Debian's compiler as the command `rustc-web`, so that it never replaces `rustc`.
+# install_rustc_web TARGET MINIMUM: unpacks Debian's compiler as the command `rustc-web`, so that it
+# never replaces `rustc`. Fails if it is older than that version.
 install_rustc_web() {
-    local std llvm
+    local std llvm version
     [ "$EUID" != 0 ] || apt-get update -qq
     if ! std=$(dependency_of libstd-rust-web-dev libstd-rust); then
         echo "setup: install Rust's standard library for arm64: rustup target add $1" >&2
+        return 1
+    fi
+    version=$(apt-cache show --no-all-versions rustc-web | sed -n 's/^Version: \([0-9.]*\).*/\1/p')
+    if ! is_at_least "$2" "$version"; then
+        echo "setup: dfs needs Rust $2, but Debian's rustc-web is $version;" \
+            "install Rust with rustup (https://rustup.rs), and run: rustup target add $1" >&2
         return 1
     fi
     llvm=$(dependency_of "$std" libllvm)
@@ -205,7 +225,7 @@ need_arm64_toolchain() {
     [ -e /usr/aarch64-linux-gnu/lib/libc.a ] || install_package libc6-dev-arm64-cross "the arm64 build"
     export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
     if [ ! -d "$(rustc --print target-libdir --target $target)" ] && ! rustup target add $target 2>/dev/null; then
-        install_once rustc-web install_rustc_web $target "$(grep ^rust-version Cargo.toml)"
+        install_once rustc-web install_rustc_web $target "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
         export RUSTC=$prefix/bin/rustc-web
     fi
 }
@@ -243,7 +263,7 @@ need_old_dfs() { install_once dfs install_old_dfs "$1"; }
 # shellcheck source=/dev/null
 if ! command -v cargo >/dev/null && [ -f "$HOME/.cargo/env" ]; then . "$HOME/.cargo/env"; fi
 command -v cargo >/dev/null || {
-    echo "setup: cargo is missing; install Rust 1.95 or newer (https://rustup.rs)" >&2
+    echo "setup: cargo is missing; install Rust 1.100 or newer (https://rustup.rs)" >&2
     exit 1
 }
 need cc build-essential

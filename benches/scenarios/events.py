@@ -1,8 +1,8 @@
 """Sessions and bucket events
 
-Three dfs nodes, or one MinIO with one drive and a queue directory, on loopback. 16 connections send requests for
-objects of 1 KiB, which are signed beforehand. The session's policy has two statements. For the last row, the
-webhook refuses all events until 5,000 wait.
+Three dfs nodes, or one MinIO with one drive and a queue directory, on loopback. 16 connections send requests
+for objects of 1 KiB, which are signed beforehand. The session's policy has two statements. For the last row,
+the webhook refuses all events until 5,000 wait.
 """
 
 import asyncio

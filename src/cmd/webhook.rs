@@ -17,7 +17,7 @@ use std::path::PathBuf;
 
 const SET_EXAMPLES: &str = "\
 # Let buckets send events to arn:dfs:sqs::indexer:webhook
-dfs webhook set indexer https://indexer.example.com/events --token-file indexer.token";
+dfs webhook set indexer https://example.com/events --token-file indexer.token";
 
 const LS_EXAMPLES: &str = "\
 # Show whether any events wait
@@ -27,7 +27,7 @@ const RM_EXAMPLES: &str = "\
 # Remove the webhook indexer
 dfs webhook rm indexer";
 
-/// Manage the webhooks to which buckets may send their events
+/// Manage the webhooks to which buckets may send events
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]

@@ -32,6 +32,8 @@ mod versioning;
 mod watch;
 mod wire;
 
+pub use sign_in::provider;
+
 /// One decoder, or code that consumes a decoder's output.
 pub struct Target {
     /// Also the name of its corpus, `testdata/fuzz/NAME/`, and of its binary in `fuzz/`.

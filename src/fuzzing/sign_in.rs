@@ -103,7 +103,8 @@ pub(crate) fn sign_in_commands() -> Vec<RootCommand> {
     ]
 }
 
-fn provider() -> Provider {
+/// Returns a well-formed provider.
+pub fn provider() -> Provider {
     Provider {
         name: "corp".into(),
         issuer: "https://id.test".into(),

@@ -44,7 +44,7 @@ impl Budget {
     /// this one. Fails with the budget that has too little.
     fn try_acquire(&self, amount: usize, reserve: usize) -> Result<(), &Budget> {
         let rest = |left: usize| left.checked_sub(amount).filter(|rest| *rest >= reserve);
-        let taken = (self.available).fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
+        let taken = (self.available).try_update(Ordering::Relaxed, Ordering::Relaxed, rest);
         if taken.is_err() {
             return Err(self);
         }

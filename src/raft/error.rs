@@ -57,6 +57,15 @@ pub(crate) fn is_lease_expired(error: &RaftError<Types, ClientWriteError<Types>>
     forward.reason == ForwardReason::LeaseExpired
 }
 
+/// Returns whether a leader rejected a membership change because it has committed no entry of its
+/// own term yet. Nothing was executed.
+pub(crate) fn is_leader_too_new(error: &RaftError<Types, ClientWriteError<Types>>) -> bool {
+    let RaftError::APIError(ClientWriteError::ChangeMembershipError(change)) = error else {
+        return false;
+    };
+    matches!(change, ChangeMembershipError::UncommittedLeaderLog(_))
+}
+
 /// Converts the error of a proposal that was not applied here.
 pub(crate) fn from_write_error(error: &RaftError<Types, ClientWriteError<Types>>) -> Error {
     match error {
@@ -66,6 +75,9 @@ pub(crate) fn from_write_error(error: &RaftError<Types, ClientWriteError<Types>>
         }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(change)) => match change {
             ChangeMembershipError::InProgress(_) => in_progress(),
+            ChangeMembershipError::UncommittedLeaderLog(_) => {
+                Error::new(Code::Busy, "the group's leader has just been elected").hint("try again")
+            }
             ChangeMembershipError::LearnerNotFound(unknown) => Error::not_found(format!(
                 "replica {} is not a member of the group",
                 unknown.node_id

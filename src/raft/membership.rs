@@ -93,7 +93,7 @@ pub(crate) fn members(stored: &StoredMembership) -> Members {
     let host = |id: u64| membership.get_node(&id).map(|h| (ReplicaId(id), *h));
     Members {
         voters: membership.voter_ids().filter_map(host).collect(),
-        learners: membership.learner_ids().filter_map(host).collect(),
+        learners: membership.non_write_voter_ids().filter_map(host).collect(),
         joint: membership.get_joint_config().len() > 1,
         at: stored.log_id().as_ref().map_or(NO_POSITION, position),
     }

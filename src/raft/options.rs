@@ -20,11 +20,11 @@ const STATE_QUEUE: u64 = 1 << 20;
 /// Backoff between attempts to reach a replica. It starts short because a restarting node is back
 /// within a second.
 const BACKOFF: &str = "50ms 100ms ...500ms";
-/// openraft's heartbeat interval in milliseconds, which here only caps the wait for a heartbeat's
+/// openraft's heartbeat interval in milliseconds, which here is only its deadline for a heartbeat's
 /// response. `ReplicaClient` gives up earlier, even at `limits::ROUND_TRIP_MAX`.
 const HEARTBEAT_WAIT_MAX_MS: u64 = 5_000;
-/// openraft's election timeout in milliseconds, which here only caps the wait for a vote. One vote
-/// may take several syncs on a slow disk.
+/// openraft's election timeout in milliseconds, at which `ReplicaClient` stops waiting for a vote. One
+/// vote may take several syncs on a slow disk.
 const VOTE_WAIT_MAX_MS: u64 = 20_000;
 
 /// Heartbeat interval; an idle group sends only every second heartbeat. This and the following
@@ -80,13 +80,14 @@ pub(crate) fn config(group: GroupId) -> Result<Config> {
         election_timeout_max: VOTE_WAIT_MAX_MS + 1,
         // `run_timers` triggers heartbeats and elections instead.
         enable_tick: false,
+        enable_elect: false,
         snapshot_policy: SnapshotPolicy::Never,
         // Registering a flush must not purge anything by itself; `compact` decides how much.
         max_in_snapshot_log_to_keep: u64::MAX,
         max_payload_entries: APPEND_ENTRIES_MAX,
         api_channel_size: Some(CORE_QUEUE),
         state_machine_channel_size: Some(STATE_QUEUE),
-        backoff: BACKOFF.to_string(),
+        backoff: Some(BACKOFF.to_string()),
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         ..Config::default()

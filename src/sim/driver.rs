@@ -27,7 +27,7 @@ use crate::workload::{modes, quotas};
 use dfs_client::OpIds;
 use dfs_core::error::Result;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

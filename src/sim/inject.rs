@@ -9,7 +9,7 @@ use crate::nemesis::operator::Job;
 use crate::run::Run;
 use crate::workload::files::path_of;
 use dfs_env::sim::{Fault, OpKind};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -56,6 +56,7 @@ impl Connector {
     /// # Errors
     /// `usage` if that file holds no certificate.
     pub fn new(env: Env) -> Result<Connector> {
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

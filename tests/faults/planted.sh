@@ -38,7 +38,7 @@ plant() {
     local patch stale=()
     mkdir "$tree"
     git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x -C "$tree"
-    # An earlier run may have built other patches. The libraries in patches/ keep their times and their build.
+    # An earlier run may have built other patches.
     find "$tree/src" -type f -exec touch {} +
     for patch in switch "${names[@]/%/.patch}"; do
         git -C "$tree" apply -C1 "$planted/$patch" 2>/dev/null || stale+=("$patch")

@@ -18,11 +18,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const SET_EXAMPLES: &str = "\
-# Let the provider's group `engineering` in, and make `storage-admins` administrators
-dfs sso set corp --issuer https://id.example.com --client-id dfs --map-group engineering=dev --admin-group storage-admins
+# Let the provider's group `eng` in, as members of the group `dev`
+dfs sso set corp --issuer https://id.test --client-id dfs --map-group eng=dev
 
-# Let one service account of Kubernetes get temporary credentials
-dfs sso set k8s --issuer https://k8s.example.com --audience dfs --allow system:serviceaccount:ml:train";
+# Let the jobs with one subject get temporary credentials
+dfs sso set ci --issuer https://ci.test --audience dfs --allow repo:app:main";
 
 const LS_EXAMPLES: &str = "\
 # List the providers with all their settings
@@ -32,7 +32,7 @@ const RM_EXAMPLES: &str = "\
 # Stop trusting the provider corp
 dfs sso rm corp";
 
-/// Manage the identity providers through which users and jobs sign in
+/// Manage the identity providers for users and jobs
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]

@@ -51,7 +51,7 @@ const ENABLE_EXAMPLES: &str = "\
 dfs user enable ann";
 
 const BIND_EXAMPLES: &str = "\
-# Give an account of the provider a chosen name and uid before its first sign-in
+# Choose the name and uid of a provider's account before its first sign-in
 dfs user create ann2 --uid 1002
 dfs user bind ann2 --subject 248289761001";
 

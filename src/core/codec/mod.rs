@@ -10,6 +10,8 @@
 pub mod golden;
 pub mod segments;
 
+use postcard::{DecodeError, DeserializerError};
+use std::convert::Infallible;
 use crate::allowance::{ALLOWANCE, Allowance, charge, exceeded};
 use crate::error::{Code, Error, Result};
 use bytes::Bytes;
@@ -54,17 +56,19 @@ pub fn stream<T: Serialize + ?Sized>(value: &T, sink: &mut dyn FnMut(&[u8])) {
 
     impl postcard::ser_flavors::Flavor for Sink<'_> {
         type Output = ();
+        type PushError = Infallible;
+        type FinalizeError = Infallible;
 
-        fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+        fn try_extend(&mut self, data: &[u8]) -> std::result::Result<(), Infallible> {
             (self.0)(data);
             Ok(())
         }
 
-        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        fn try_push(&mut self, byte: u8) -> std::result::Result<(), Infallible> {
             self.try_extend(&[byte])
         }
 
-        fn finalize(self) -> postcard::Result<()> {
+        fn finalize(self) -> std::result::Result<(), Infallible> {
             Ok(())
         }
     }
@@ -88,13 +92,14 @@ pub fn with_encoded<T: Serialize + ?Sized, R>(value: &T, callback: impl FnOnce(&
 
 /// Returns the number of bytes that [`encode`] would return, without writing them.
 pub fn encoded_len<T: Serialize + ?Sized>(value: &T) -> usize {
-    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let size = postcard::serialized_size(value);
     size_of_val(&FORMAT) + size.expect("encoding our own types cannot fail")
 }
 
 fn encode_to<T: Serialize + ?Sized>(value: &T, mut out: Vec<u8>) -> Vec<u8> {
     out.push(FORMAT);
-    postcard::to_extend(value, out).expect("encoding our own types to memory cannot fail")
+    postcard::to_extend(value, &mut out).expect("encoding our own types to memory cannot fail");
+    out
 }
 
 /// Decodes the output of [`encode`]. Trailing bytes are an error.
@@ -129,7 +134,10 @@ pub fn decode_start<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T
                 .hint("use a build that knows this format"),
         );
     }
-    postcard::take_from_bytes(body).map_err(|e| malformed(&e.to_string()))
+    postcard::take_from_bytes(body).map_err(|error| match error {
+        DeserializerError::Decode(DecodeError::Pop(_)) => malformed("it ends early"),
+        _ => malformed("a field has an invalid value"),
+    })
 }
 
 /// Deserializes a list of at most `MAX` items: `#[serde(deserialize_with = "codec::at_most::<_, _,

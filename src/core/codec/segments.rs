@@ -1,5 +1,6 @@
 //! Pure: encodes a message for a vectored write, so that its large byte strings are not copied.
 
+use std::convert::Infallible;
 use crate::codec::FORMAT;
 use bytes::Bytes;
 use postcard::ser_flavors::Flavor;
@@ -83,8 +84,10 @@ struct Writer<'a> {
 
 impl Flavor for Writer<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         match self.shared {
             [next, rest @ ..] if std::ptr::eq(&next[..], data) => {
                 self.to.share(next);
@@ -95,12 +98,12 @@ impl Flavor for Writer<'_> {
         Ok(())
     }
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.to.open.push(byte);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -432,7 +432,7 @@ struct Detail(#[serde(with = "Reason")] Reason);
 
 impl Serialize for Reason {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let detail = postcard::to_stdvec(&Detail(*self)).expect("encoding to memory cannot fail");
+        let detail = postcard::to_vec(&Detail(*self)).expect("encoding to memory cannot fail");
         (self.code(), detail).serialize(to)
     }
 }
@@ -460,9 +460,9 @@ mod tests {
 
     #[test]
     fn a_receiver_skips_a_reason_that_it_does_not_know() {
-        let new_variant = postcard::to_stdvec(&(9_999_u32, "its field")).unwrap();
+        let new_variant = postcard::to_vec(&(9_999_u32, "its field")).unwrap();
         let mut new_inner_variant =
-            postcard::to_stdvec(&Detail(Reason::Invalid(Invalid::Slot))).unwrap();
+            postcard::to_vec(&Detail(Reason::Invalid(Invalid::Slot))).unwrap();
         *new_inner_variant.last_mut().unwrap() = 127;
         for detail in [new_variant, new_inner_variant] {
             let sent = codec::encode(&((Code::Denied, detail), Reason::IsDir));

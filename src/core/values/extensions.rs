@@ -40,7 +40,7 @@ impl Extensions {
 
     /// Adds or replaces a field.
     pub fn set<T: Extension>(&mut self, field: &T) {
-        let bytes = postcard::to_stdvec(field).expect("encoding to memory cannot fail");
+        let bytes = postcard::to_vec(field).expect("encoding to memory cannot fail");
         self.0.insert(T::TAG, bytes.into());
     }
 

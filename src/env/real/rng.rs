@@ -1,7 +1,7 @@
 //! The production `Rng`, backed by the operating system.
 
 use crate::rng::Rng;
-use rand::TryRngCore;
+use rand::TryRng;
 
 /// Uses `getrandom(2)`, so it is suitable for keys and identities.
 #[derive(Clone, Copy, Debug, Default)]
@@ -9,7 +9,7 @@ pub struct OsRng;
 
 impl Rng for OsRng {
     fn fill(&self, out: &mut [u8]) {
-        rand::rngs::OsRng
+        rand::rngs::SysRng
             .try_fill_bytes(out)
             .expect("getrandom(2) works on every kernel this runs on, once the system has booted");
     }

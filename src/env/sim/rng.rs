@@ -3,7 +3,7 @@
 use crate::rng::Rng;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng as _, SeedableRng};
 
 /// A seeded generator: the same seed and sequence of calls give the same bytes.
 #[derive(Debug)]

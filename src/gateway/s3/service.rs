@@ -63,6 +63,14 @@ pub fn handler(gateway: Gateway, options: S3Options) -> dfs_client::Result<Handl
 fn s3s_builder(shared: &Arc<Shared>, domains: &[String]) -> S3ServiceBuilder {
     let mut config = S3Config::default();
     config.xml_max_body_size = XML_BYTES_MAX;
+    // The setting `s3_signature_v2` decides, and can change while the node runs.
+    config.enable_sig_v2 = true;
+    // Each handler bounds its own body. The route also carries uploads to the second pass.
+    config.put_object_max_size = None;
+    config.custom_route_max_body_size = None;
+    // Version 2 does not sign `x-id`, so it must not choose the operation.
+    config.operation_id_routing = false;
+    config.normalize_content_length = false;
     let mut builder = S3ServiceBuilder::new(Handlers);
     builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
     builder.set_auth(Access(shared.clone()));
@@ -193,6 +201,10 @@ impl Service {
                 let key = access.key(&signature.key_id).await?;
                 // s3s rejects a signature that stays.
                 let _ = Box::pin(signature.replace(&mut request, key.secret())).await;
+            }
+            if let Some(id) = id.filter(|_| guard::has_version_2_header(request.headers())) {
+                let key = access.key(id).await?;
+                guard::replace_version_2_date(&mut request, &self.domains, &key);
             }
             self.dispatch(request, exchange).await
         };

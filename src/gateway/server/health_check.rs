@@ -2,7 +2,7 @@
 
 use dfs_client::{Error, Result};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
+use crate::tls::crypto_provider;
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use std::io;
@@ -39,7 +39,7 @@ async fn status_line(address: SocketAddr, uses_tls: bool) -> io::Result<String> 
     if !uses_tls {
         return request(stream).await;
     }
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .dangerous()
@@ -96,7 +96,7 @@ impl ServerCertVerifier for AnyServer {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider()
+        crypto_provider()
             .signature_verification_algorithms
             .supported_schemes()
     }

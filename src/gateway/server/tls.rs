@@ -91,7 +91,7 @@ fn parse(certificate: &Path, key: &Path, [chain, secret]: &Contents) -> Result<T
         let error = Error::usage("not an unencrypted private key in PEM format").at(key.display());
         error.hint("give --tls-key a file with `BEGIN PRIVATE KEY`")
     })?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let builder =
         ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = builder.and_then(|it| it.with_no_client_auth().with_single_cert(chain, secret));
@@ -106,3 +106,9 @@ fn parse(certificate: &Path, key: &Path, [chain, secret]: &Contents) -> Result<T
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config).into())
 }
+
+#[expect(deprecated, reason = "ring has no post-quantum key exchange")]
+pub(crate) fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+

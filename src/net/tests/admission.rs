@@ -50,7 +50,7 @@ fn alice() -> Peer {
         group: "staff".into(),
         admin: false,
         serial: SERIAL,
-        expires: dfs_core::types::WallTime(i64::MAX),
+        expires: super::support::EXPIRY,
     }
 }
 

@@ -28,11 +28,15 @@ async fn valid_peers_are_admitted_and_identified() {
     let user = ClientTls::new(&ca.user()).unwrap();
     let node = ClientTls::new(&ca.node(2)).unwrap();
     let anonymous = ClientTls::without_identity(ca.der()).unwrap();
+    let expires = super::support::EXPIRY;
+    let alice = format!(
+        r#"User {{ name: "alice", group: "staff", admin: false, serial: 77, expires: {expires:?} }}"#
+    );
     for (tls, alpn, who) in [
         (
             &user,
             ALPN_CLIENT,
-            r#"User { name: "alice", group: "staff", admin: false, serial: 77 }"#,
+            alice.as_str(),
         ),
         (&node, ALPN_CLIENT, "Node { id: NodeId(2), serial: 77 }"),
         (&node, ALPN_NODE, "Node { id: NodeId(2), serial: 77 }"),

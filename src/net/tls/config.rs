@@ -196,6 +196,7 @@ impl ClientTls {
 
 /// Returns the provider of TLS 1.3 cipher suites. AES-128 comes first because it is twice as fast
 /// as ChaCha20 on processors with AES instructions.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange")]
 fn provider() -> Arc<CryptoProvider> {
     let cipher_suites = vec![
         ring::cipher_suite::TLS13_AES_128_GCM_SHA256,

@@ -14,7 +14,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, ReplicaId};
 use dfs_store::wal::{LogEntry, LogPosition};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
@@ -106,7 +106,7 @@ pub(crate) struct RequestVote {
     vote: StoredVote,
     last: Option<LogPosition>,
     /// The previous leader requested this election, so its lease does not apply.
-    transfer: bool,
+    pub(crate) transfer: bool,
 }
 
 /// Tells replica `to` to take over leadership as soon as its log reaches `last`.
@@ -242,25 +242,35 @@ impl TryFrom<AppendRequest> for AppendEntriesRequest<Types> {
     }
 }
 
-impl From<AppendEntriesResponse<Types>> for AppendResponse {
-    fn from(response: AppendEntriesResponse<Types>) -> Self {
-        use AppendEntriesResponse as R;
-        match response {
-            R::Success => AppendResponse::Success,
-            R::PartialSuccess(upto) => AppendResponse::Partial(positions(&upto)),
-            R::Conflict => AppendResponse::Conflict,
-            R::HigherVote(vote) => AppendResponse::HigherVote((&vote).into()),
+impl From<AppendResult<Types>> for AppendResponse {
+    /// A replica accepts all entries of an append or none. The format has no conflict hint.
+    fn from(result: AppendResult<Types>) -> Self {
+        match result {
+            Ok(_) => AppendResponse::Success,
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote((&vote).into()),
         }
     }
 }
 
-impl From<AppendResponse> for AppendEntriesResponse<Types> {
-    fn from(response: AppendResponse) -> Self {
-        match response {
-            AppendResponse::Success => AppendEntriesResponse::Success,
-            AppendResponse::Partial(upto) => AppendEntriesResponse::PartialSuccess(log_ids(upto)),
-            AppendResponse::Conflict => AppendEntriesResponse::Conflict,
-            AppendResponse::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+impl AppendResponse {
+    /// Converts the response to an append of the entries after `previous`, up to `last`. Returns
+    /// `None` if no such append can have this response.
+    pub(crate) fn to_result(
+        &self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Option<AppendResult<Types>> {
+        match *self {
+            AppendResponse::Success => Some(Ok(last)),
+            AppendResponse::Partial(upto) => {
+                let upto = log_ids(upto);
+                (previous..=last).contains(&upto).then_some(Ok(upto))
+            }
+            AppendResponse::Conflict => {
+                previous.map(|log_id| Err(AppendError::Conflict { log_id, hint: None }))
+            }
+            AppendResponse::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote.into()))),
         }
     }
 }
@@ -270,18 +280,15 @@ impl From<VoteRequest<Types>> for RequestVote {
         RequestVote {
             vote: (&request.vote).into(),
             last: positions(&request.last_log_id),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
 impl From<RequestVote> for VoteRequest<Types> {
+    /// Leaves out `transfer`, which `RaftGroup::handle_vote` evaluates in openraft's place.
     fn from(request: RequestVote) -> Self {
-        VoteRequest {
-            vote: request.vote.into(),
-            last_log_id: log_ids(request.last),
-            leadership_transfer: request.transfer,
-        }
+        VoteRequest::new(request.vote.into(), log_ids(request.last))
     }
 }
 
@@ -379,7 +386,7 @@ pub fn fuzz_message(bytes: &[u8]) {
         }
     }
     match codec::decode::<Response>(bytes) {
-        Ok(Response::Append(response)) => drop(AppendEntriesResponse::<Types>::from(response)),
+        Ok(Response::Append(response)) => drop(response.to_result(None, None)),
         Ok(Response::Vote(response)) => drop(VoteResponse::<Types>::from(response)),
         Ok(Response::Transfer(response)) => drop(TransferLeaderResponse::<Types>::from(response)),
         Ok(Response::SnapshotOffer(OfferResponse { vote, .. }) | Response::Snapshot(vote)) => {
@@ -501,6 +508,16 @@ mod tests {
             AppendRequest::from(sent.clone()).try_into().unwrap();
         assert_eq!(format!("{received:?}"), format!("{sent:?}"));
         assert_eq!(received.entries, sent.entries);
+    }
+
+    #[test]
+    fn response_that_does_not_fit_its_append_is_rejected() {
+        let [previous, last] = [Some(at(4)), Some(at(7))];
+        let partial = |index| AppendResponse::Partial(Some(position(&at(index))));
+        assert_eq!(partial(5).to_result(previous, last), Some(Ok(Some(at(5)))));
+        assert_eq!(partial(3).to_result(previous, last), None);
+        assert_eq!(partial(8).to_result(previous, last), None);
+        assert_eq!(AppendResponse::Conflict.to_result(None, last), None);
     }
 
     #[test]

@@ -117,6 +117,11 @@ impl TryFrom<MembersRecord> for Membership {
     type Error = Error;
 
     fn try_from(members: MembersRecord) -> Result<Self> {
+        if members.configs.iter().any(Vec::is_empty) {
+            return Err(Error::corrupt(
+                "the stored membership is invalid (a set of voters is empty)",
+            ));
+        }
         let configs = (members.configs.into_iter())
             .map(|config| config.into_iter().collect::<BTreeSet<u64>>())
             .collect();
@@ -267,6 +272,19 @@ mod tests {
     fn voters_without_a_node_are_rejected() {
         let members = MembersRecord {
             configs: vec![vec![1, 2]],
+            nodes: vec![(1, NodeId(1))],
+        };
+        let bytes = codec::encode(&VersionedMembers::V1 { at: None, members });
+        assert_eq!(
+            decode_members(&bytes).unwrap_err().code,
+            dfs_core::error::Code::Corrupt
+        );
+    }
+
+    #[test]
+    fn empty_set_of_voters_is_rejected() {
+        let members = MembersRecord {
+            configs: vec![vec![1], vec![]],
             nodes: vec![(1, NodeId(1))],
         };
         let bytes = codec::encode(&VersionedMembers::V1 { at: None, members });

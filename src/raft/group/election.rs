@@ -18,6 +18,7 @@
 //! openraft sees the vote before the message.
 
 use crate::error;
+use crate::format::message::RequestVote;
 use crate::group::election_state::Contact;
 use crate::group::replica::RaftGroup;
 use crate::options::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN};
@@ -262,10 +263,10 @@ impl RaftGroup {
     pub(super) async fn handle_vote(
         &self,
         candidate: ReplicaId,
-        mut request: VoteRequest<Types>,
+        request: RequestVote,
         round_trip: Duration,
     ) -> Result<VoteResponse<Types>> {
-        let is_transfer = request.leadership_transfer;
+        let is_transfer = request.transfer;
         let admit = || {
             let is_withheld = self.leads() && self.has_recent_quorum_ack()
                 || (self.election.lock()).withholds_vote(candidate, Instant::now());
@@ -282,9 +283,13 @@ impl RaftGroup {
         // A repeated request keeps this replica from campaigning while the first one is syncing.
         admit()?;
         let _voting = self.vote_lock.write().await;
+        // openraft skips its own check for a live leader, whose timeout is fixed, if the request
+        // names the vote that it holds. Should that vote change first, it rejects the request.
+        let request = VoteRequest {
+            leadership_transfer_from: Some(self.core_state().await?.vote),
+            ..request.into()
+        };
         admit()?;
-        // With this flag openraft skips its own check for a live leader, whose timeout is fixed.
-        request.leadership_transfer = true;
         let response = self.raft.vote(request).await;
         let response = response.map_err(|e| error::fatal(&e.unwrap_fatal()))?;
         if response.vote_granted {

@@ -158,11 +158,22 @@ impl RaftGroup {
     }
 
     /// Waits until [`leads`](Self::leads) differs from `leads`, or the replica stops.
-    async fn wait_role_change(&self, leads: bool) {
+    pub(super) async fn wait_role_change(&self, leads: bool) {
         let mut server = self.raft.server_metrics();
-        while (server.borrow_and_update().state == ServerState::Leader) == leads
-            && server.changed().await.is_ok()
-        {}
+        let mut vote = self.raft.watch_vote_progress();
+        while (server.borrow_and_update().state == ServerState::Leader) == leads {
+            // A follower's server metrics change with every append. It must vote for itself before
+            // it can lead, so watching its vote is enough.
+            let follows = (vote.get()).is_some_and(|vote| vote.leader_id.node_id != self.replica.0);
+            let changed = if follows && !leads {
+                vote.changed().await
+            } else {
+                server.changed().await
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
     }
 }
 

@@ -81,8 +81,8 @@ impl RaftGroup {
     }
 
     /// Probes the voters and returns whether a quorum is reachable and has not moved to a higher
-    /// vote. A follower does not acknowledge heartbeats until its received entries are synced,
-    /// which can take seconds on a slow disk; the probe needs no disk.
+    /// vote. A follower does not acknowledge a new leader until it has synced its vote and its
+    /// entries, which can take seconds on a slow disk; the probe needs no disk.
     async fn probe_quorum(&self) -> bool {
         let vote = self.metrics().vote;
         let members = self.membership();
@@ -116,22 +116,18 @@ impl RaftGroup {
     /// `redirect` if another replica leads at the deadline, otherwise `unavailable`.
     pub fn wait_leader(&self, deadline: Duration) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            // The server metrics rarely change, while the full metrics change on every iteration of the
-            // core. Watching the former until elected avoids wakeups during a long wait.
-            let mut server = self.raft.server_metrics();
             let mut metrics = self.raft.metrics();
             let wait = async {
                 loop {
                     if is_confirmed_leader(&metrics.borrow_and_update()) {
                         return Ok(());
                     }
-                    let elected = server.borrow_and_update().state == ServerState::Leader;
-                    let changed = if elected {
-                        metrics.changed().await
-                    } else {
-                        server.changed().await
-                    };
-                    changed.map_err(|_| error::stopped())?;
+                    // The metrics change on every iteration of the core. Not watching them until
+                    // elected avoids wakeups during a long wait.
+                    if !self.leads() {
+                        self.wait_role_change(false).await;
+                    }
+                    metrics.changed().await.map_err(|_| error::stopped())?;
                 }
             };
             if let Ok(result) = timeout(deadline, wait).await {

@@ -15,7 +15,8 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits;
 use dfs_core::types::{LogIndex, NodeId, ReplicaId};
 use futures::future::BoxFuture;
-use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use openraft::{ChangeMembers, ServerState};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::RwLockReadGuard;
 use tokio::time::timeout;
@@ -206,8 +207,7 @@ impl RaftGroup {
                 ),
             ));
         }
-        let result = timeout(limits::REQUEST_TIMEOUT, self.write_with_lease_retry(change)).await;
-        match result {
+        match timeout(limits::REQUEST_TIMEOUT, self.write_change(change)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(e)) => Err(error::from_write_error(&e)),
             Err(_) => Err(Error::unavailable(format!(
@@ -217,6 +217,26 @@ impl RaftGroup {
             ))
             .unknown_outcome()),
         }
+    }
+
+    /// Runs `change`. openraft rejects it until the leader has committed an entry of its own term,
+    /// so a new leader waits for that.
+    async fn write_change<F: Future<Output = WriteResult>>(
+        &self,
+        change: impl Fn() -> F,
+    ) -> WriteResult {
+        let written = self.write_with_lease_retry(&change).await;
+        if !written.as_ref().is_err_and(error::is_leader_too_new) {
+            return written;
+        }
+        let mut metrics = self.raft.metrics();
+        let settled = metrics.wait_until(|now| {
+            let term = now.local_committed.map(|id| id.leader_id.term);
+            now.state != ServerState::Leader || term == Some(now.current_term)
+        });
+        // An error means that the replica has stopped, which the next attempt reports.
+        let _ = settled.await;
+        self.write_with_lease_retry(&change).await
     }
 
     /// Returns the members that this replica, as leader, found to have lost acknowledged entries.

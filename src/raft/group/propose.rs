@@ -160,7 +160,7 @@ mod tests {
     use crate::tests::model::Cluster;
     use std::time::Duration;
 
-    /// The slow follower has received the entry and acknowledges no heartbeat until it is synced.
+    /// The slow follower has received the entry, and acknowledges it only once it is synced.
     #[tokio::test(start_paused = true)]
     async fn proposal_waits_for_a_quorum_with_a_slow_disk() {
         let cluster = Cluster::start(3, 141).await;

@@ -49,7 +49,7 @@ impl RaftGroup {
                 }
                 Request::Vote(request) => {
                     self.wake();
-                    let response = self.handle_vote(from, request.into(), round_trip);
+                    let response = self.handle_vote(from, request, round_trip);
                     Response::Vote(response.await?.into())
                 }
                 Request::PreVote(request) => {

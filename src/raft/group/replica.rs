@@ -200,10 +200,10 @@ impl RaftGroup {
     /// Returns the cause.
     pub fn wait_stopped(&self) -> BoxFuture<'_, Error> {
         Box::pin(async move {
-            // Watch the server metrics, which rarely change and close when the core exits. The full
-            // metrics change on every iteration of the core and would wake this task as often.
-            let mut server = self.raft.server_metrics();
-            while server.changed().await.is_ok() {}
+            // Watch the vote, which rarely changes and closes when the core exits. The metrics
+            // change with every append and would wake this task as often.
+            let mut vote = self.raft.watch_vote_progress();
+            while vote.changed().await.is_ok() {}
             match &self.metrics().running_state {
                 Err(fatal) => error::fatal(fatal),
                 Ok(()) => error::stopped(),

@@ -2,7 +2,7 @@
 //! `RaftGroup::start` and called by openraft, which also handles retries and backoff, except for
 //! votes (`PendingVotes`).
 
-use crate::format::message::{Envelope, Request, Response};
+use crate::format::message::{AppendResponse, Envelope, Request, Response};
 use crate::network::commits;
 use crate::network::progress::{ProgressTracker, SnapshotTransfer};
 use crate::network::read_index::ReadIndexPending;
@@ -10,7 +10,7 @@ use crate::network::thrifty::Thrifty;
 use crate::network::votes::PendingVotes;
 use crate::storage::state_machine::SnapshotHandle;
 use crate::traits::{PeerTransport, Route, SendMode, StateMachine};
-use crate::types::{Entry, LogId, StoredMembership, Types, Vote, display_log_id};
+use crate::types::{Entry, LogId, StoredMembership, Types, Vote, display_log_id, log_id};
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::limits::with_round_trips;
@@ -20,8 +20,8 @@ use futures::stream::{BoxStream, Stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, OptionalSend};
@@ -277,12 +277,12 @@ impl ReplicaClient {
     async fn send_append(
         &mut self,
         request: AppendEntriesRequest<Types>,
-    ) -> RpcResult<AppendEntriesResponse<Types>> {
+    ) -> RpcResult<AppendResult<Types>> {
         if self.factory.withholds_appends.load(Ordering::Relaxed) {
             return Err(Unreachable::from_string("this leader reaches no quorum").into());
         }
         let previous = request.prev_log_id;
-        let last = request.entries.last().map(|e| e.log_id).or(previous);
+        let last = request.last_log_id();
         let durable = self.known_durable(previous);
         let sent = self.factory.thrifty.before_send(&request);
         let request = Request::Append(request.into());
@@ -290,17 +290,17 @@ impl ReplicaClient {
             ClientKind::Heartbeats => self.send_heartbeat(request).await?,
             _ => self.call(request, APPEND_TIMEOUT).await?,
         };
-        match response {
-            Response::Append(reply) => {
-                let response = reply.into();
-                self.check_for_reversion(durable, previous, last, &response)?;
-                if let (Some(append), AppendEntriesResponse::Success) = (sent, &response) {
-                    self.factory.thrifty.pause_after(append).await;
-                }
-                Ok(response)
-            }
-            other => unexpected(&other),
+        let Response::Append(reply) = &response else {
+            return unexpected(&response);
+        };
+        let Some(result) = reply.to_result(previous, last) else {
+            return unexpected(&response);
+        };
+        self.check_for_reversion(durable, previous, last, reply)?;
+        if let (Some(append), AppendResponse::Success) = (sent, reply) {
+            self.factory.thrifty.pause_after(append).await;
         }
+        Ok(result)
     }
 
     /// Sends a heartbeat, and gives it up if a ReadIndex round interrupts it. That never happens twice
@@ -347,16 +347,16 @@ impl ReplicaClient {
         durable: Option<LogId>,
         previous: Option<LogId>,
         last: Option<LogId>,
-        response: &AppendEntriesResponse<Types>,
+        response: &AppendResponse,
     ) -> RpcResult<()> {
         match response {
-            AppendEntriesResponse::Success => {
+            AppendResponse::Success => {
                 self.acknowledged = self.acknowledged.max(last);
             }
-            AppendEntriesResponse::PartialSuccess(upto) => {
-                self.acknowledged = self.acknowledged.max(*upto);
+            AppendResponse::Partial(upto) => {
+                self.acknowledged = self.acknowledged.max(upto.map(log_id));
             }
-            AppendEntriesResponse::Conflict if previous <= durable => {
+            AppendResponse::Conflict if previous <= durable => {
                 let Route {
                     node, group, to, ..
                 } = self.route;
@@ -372,7 +372,7 @@ impl ReplicaClient {
                 }
                 return Err(Unreachable::from_string(text).into());
             }
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
+            AppendResponse::Conflict | AppendResponse::HigherVote(_) => {}
         }
         Ok(())
     }
@@ -393,12 +393,12 @@ impl RaftNetworkV2<Types> for ReplicaClient {
         &mut self,
         mut request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<Types>> {
+    ) -> RpcResult<AppendResult<Types>> {
         self.skip_installed(&mut request);
         if let Some(probe) = self.probe_for(&request) {
-            let response = self.send_append(probe).await?;
-            if response != AppendEntriesResponse::Success {
-                return Ok(response);
+            let result = self.send_append(probe).await?;
+            if result.is_err() {
+                return Ok(result);
             }
         }
         self.send_append(request).await
@@ -408,7 +408,7 @@ impl RaftNetworkV2<Types> for ReplicaClient {
         &'s mut self,
         appends: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<Types>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<Types>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
@@ -418,13 +418,15 @@ impl RaftNetworkV2<Types> for ReplicaClient {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
         let client = &*self;
         let every = VOTE_TIMEOUT;
         let pending = client.factory.votes.begin(client.route.to, &request);
         let send = || client.call(Request::Vote(request.clone().into()), every);
-        match pending.retry(every, send).await? {
+        // openraft only logs a request that exceeds its time limit.
+        let response = tokio::time::timeout(option.hard_ttl(), pending.retry(every, send)).await;
+        match response.map_err(Unreachable::from_string)?? {
             Response::Vote(reply) => Ok(reply.into()),
             other => unexpected(&other),
         }
@@ -492,8 +494,8 @@ mod tests {
     use crate::membership::BOOTSTRAP_POSITION;
     use crate::tests::model::{Cluster, GROUP, Journal, ModelTransport, eventually, node};
     use crate::traits::BuiltRaftSnapshot;
-    use crate::types::{log_id, vote};
-    use AppendEntriesResponse as R;
+    use crate::types::{position, vote};
+    use AppendResponse as R;
     use bytes::Bytes;
     use dfs_core::error::{Code, Error};
     use dfs_core::types::LogIndex;
@@ -667,7 +669,7 @@ mod tests {
         };
         reply(at(9), at(9), R::Conflict).unwrap();
         reply(at(4), at(7), R::Success).unwrap();
-        reply(at(7), at(9), R::PartialSuccess(at(8))).unwrap();
+        reply(at(7), at(9), R::Partial(at(8).as_ref().map(position))).unwrap();
         reply(at(9), at(9), R::Conflict).unwrap();
         assert!(reply(at(8), at(9), R::Conflict).is_err());
         assert!(reply(at(3), at(3), R::Conflict).is_err());

@@ -24,8 +24,8 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Bytes per log read, for replication and for applying. Keeps a message far below the frame limit
-/// and bounds the entries queued for the state machine.
+/// Bytes per log read, for replication and for applying. Keeps a message far below the frame
+/// limit.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The log interface that `raft` needs. The methods have the same meaning as those of [`Wal`].
@@ -263,8 +263,8 @@ impl RaftLogReader<Types> for GroupLog {
         self.read_page(start, end).await
     }
 
-    /// Streams the entries to apply page by page, so that only one page is in memory however far
-    /// the state machine lags.
+    /// Streams the entries to apply page by page. openraft collects all that one advance of the
+    /// commit index covers before it applies any ("Apply backpressure" in the crate documentation).
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,

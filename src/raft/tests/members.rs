@@ -372,3 +372,24 @@ async fn heartbeats_may_be_batched_but_read_index_rounds_may_not() {
         assert_eq!(after.1, before.1, "heartbeats for a read are not delayed");
     }
 }
+
+/// The only reachable follower confirms the leader before that has synced its own first entry.
+#[tokio::test(start_paused = true)]
+async fn new_leader_accepts_a_membership_change_before_its_first_entry_is_committed() {
+    let mut cluster = Cluster::start(3, 231).await;
+    let first = cluster.leader().await;
+    cluster.propose(first, "a").await.unwrap();
+    cluster.wait_converged(&[1, 2, 3], 1).await;
+    cluster.add_empty(4).await;
+    let next = first % 3 + 1;
+    cluster.network.isolate(next % 3 + 1);
+    let sync = Duration::from_millis(40);
+    cluster.replicas[&next].log.set_sync_latency(sync);
+    let transfer = cluster.group(first).transfer_leader(ReplicaId(next));
+    transfer.await.unwrap();
+    let group = cluster.group(next);
+    group.wait_leader(LONG).await.unwrap();
+    let status = group.status();
+    assert!(status.applied < status.last, "{status:?}");
+    group.add_learner(ReplicaId(4), node(4)).await.unwrap();
+}

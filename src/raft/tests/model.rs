@@ -575,7 +575,7 @@ impl PeerTransport for ModelTransport {
             let response = target.receive_raft_snapshot(header, received).await;
             let lose = |n: u64| n.checked_sub(1);
             let losing = &self.network.drop_snapshot_responses;
-            let lost = losing.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lose);
+            let lost = losing.try_update(Ordering::Relaxed, Ordering::Relaxed, lose);
             if lost.is_ok() {
                 return Err(Error::unavailable("the response was lost"));
             }

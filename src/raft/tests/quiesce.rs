@@ -109,3 +109,14 @@ async fn follower_that_misses_heartbeats_does_not_depose_the_leader() {
         assert_eq!(cluster.group(leader).status().term, term, "seed {seed}");
     }
 }
+
+/// Quiesced followers get no Raft messages, so openraft's own election timer would fire after 40 s.
+#[tokio::test(start_paused = true)]
+async fn quiesced_group_holds_no_election_for_minutes() {
+    let cluster = Cluster::start(3, 31).await;
+    let leader = cluster.leader().await;
+    let term = cluster.group(leader).term();
+    run_coalesced_heartbeats(&cluster, Duration::from_secs(180), &[]).await;
+    assert!(cluster.group(leader).is_quiesced_leader());
+    assert!((1..=3).all(|id| cluster.group(id).term() == term));
+}

@@ -5,7 +5,7 @@ use crate::harness::config::PORT;
 use crate::harness::connector::Connector;
 use crate::harness::network::{HostId, Network, address_of};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 
 /// Largest garbage payload.

@@ -6,7 +6,7 @@ use crate::nemesis::fault::FaultAction;
 use crate::nemesis::kind::FaultKind;
 use crate::nemesis::site::uses_up_redundancy;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 
 /// Adds to the faults of two in seven seeds, which include no regression seed. The new actions are at

@@ -9,7 +9,7 @@ use crate::nemesis::kind::{FaultKind, KINDS, LATER_KINDS, LATER_ONE_IN};
 use crate::nemesis::{maintenance, site};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 
 /// One in this many seeds splits shards, in addition to its other faults.

@@ -6,7 +6,7 @@ use crate::harness::network::HostId;
 use crate::nemesis::cut::Cut;
 use crate::nemesis::fault::FaultAction;
 use crate::nemesis::kind::FaultKind;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use dfs_core::error::Code;
 use dfs_core::types::DfsPath;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -11,7 +11,7 @@ use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, ETag, Precondition, ReadLevel};
 use dfs_proto::{EntryInfo, Op};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 
 /// The longest pause between two steps.

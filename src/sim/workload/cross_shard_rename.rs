@@ -11,7 +11,7 @@ use dfs_core::error::{Code, Error};
 use dfs_core::types::{DfsPath, ReadLevel, Replacement};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 

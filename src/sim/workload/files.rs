@@ -19,7 +19,7 @@ use dfs_core::types::{
 };
 use dfs_proto::{EntryInfo, Removal};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -18,7 +18,7 @@ use dfs_core::types::{DfsPath, FileInfo, ReadLevel, Replacement};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;

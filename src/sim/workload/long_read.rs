@@ -13,7 +13,7 @@ use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Precondition};
 use dfs_proto::Removal;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 
 /// The chunks of each append. A page is not merged with a shorter one that follows it.

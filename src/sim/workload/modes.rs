@@ -11,7 +11,7 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::types::ReadLevel;
 use dfs_proto::NewUser;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The longest pause between two steps.
 const PAUSE_MAX_MS: u64 = 1_500;

@@ -18,7 +18,7 @@ use dfs_client::{Client, Op, OpIds, QuotaSubject, Removal};
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Precondition, QuotaChange, Replacement};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The entries that fit in the two subdirectories.
 const ITEMS_MAX: usize = 3;

@@ -13,7 +13,7 @@ use dfs_core::types::{DfsPath, Kind, Name, Precondition, ReadLevel, Replacement}
 use dfs_proto::EntryInfo;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 
 /// The longest pauses between two steps of each task.

@@ -15,7 +15,7 @@ use dfs_core::limits::{FRAGMENT_BYTES_PREFERRED, GROUP_BYTES};
 use dfs_core::types::{Compression, DfsPath, Policy, Redundancy};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use dfs_core::types::{DfsPath, Policy, Precondition, ReadLevel, Replacement};
 use dfs_proto::{AttrChanges, Removal};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 

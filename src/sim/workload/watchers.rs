@@ -15,7 +15,7 @@ use dfs_shard::txn::recovery::LOST_AND_FOUND;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -10,7 +10,7 @@ use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, ETag, Replacement};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 

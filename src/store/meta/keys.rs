@@ -16,8 +16,8 @@ pub(super) fn engine_key(keyspace: Keyspace, key: &[u8]) -> Bytes {
 }
 
 /// Like [`engine_key`], without an allocation for a key of ordinary length.
-pub(super) fn lookup_key(keyspace: Keyspace, key: &[u8]) -> SmallVec<[u8; 96]> {
-    let mut out = SmallVec::from_slice(&keyspace.0.to_be_bytes());
-    out.extend_from_slice(key);
+pub(super) fn lookup_key(keyspace: Keyspace, key: &[u8]) -> SmallVec<u8, 96> {
+    let mut out = SmallVec::from(&keyspace.0.to_be_bytes()[..]);
+    out.extend(key);
     out
 }

@@ -4,9 +4,11 @@
 //! - `flows`: the device flow, the code flow and refreshes, through oauth2
 //! - `party`: [`RelyingParty`] caches each provider's endpoints and keys
 //! - `token`: verifies a JWT, through jsonwebtoken
+//! - `crypto`: lets jsonwebtoken use ring, as the rest of dfs does
 //! - `claims`: who may sign in, under which name and in which groups
 
 mod claims;
+mod crypto;
 mod flows;
 mod party;
 mod token;

@@ -48,6 +48,7 @@ impl Keys {
         now: WallTime,
     ) -> Result<Option<Claims>> {
         claimed_issuer(token)?;
+        super::crypto::install();
         let header = jsonwebtoken::decode_header(token).ok();
         let is_symmetric =
             |alg| matches!(alg, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512);

@@ -37,7 +37,9 @@ class Provider:
 
     def trust(self, *args, name="corp", status=0):
         """Runs `dfs sso set`."""
-        return self.cluster.dfs("sso", "set", name, "--issuer", self.issuer, "--client-id", "dfs", *args, status=status)
+        return self.cluster.dfs(
+            "sso", "set", name, "--issuer", self.issuer, "--client-id", "dfs", *args, status=status
+        )
 
     def set_account(self, subject, name=None, groups=()):
         self.accounts[subject] = {"preferred_username": name or subject, "groups": list(groups)}

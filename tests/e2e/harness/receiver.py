@@ -58,10 +58,16 @@ class Receiver:
         self._server.server_close()
 
     def subscribe(self, s3, bucket, *events, **filters):
-        rule = {"Id": "rule", "QueueArn": self.arn, "Events": list(events) or ["s3:ObjectCreated:*", "s3:ObjectRemoved:*"]}
+        rule = {
+            "Id": "rule",
+            "QueueArn": self.arn,
+            "Events": list(events) or ["s3:ObjectCreated:*", "s3:ObjectRemoved:*"],
+        }
         if filters:
             rule["Filter"] = {"Key": {"FilterRules": [{"Name": k, "Value": v} for k, v in filters.items()]}}
-        s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={"QueueConfigurations": [rule]})
+        s3.put_bucket_notification_configuration(
+            Bucket=bucket, NotificationConfiguration={"QueueConfigurations": [rule]}
+        )
         return rule
 
     def take(self, count):

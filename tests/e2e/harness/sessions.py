@@ -12,7 +12,9 @@ def aws_client(cluster, service, credentials=None, node=0, **config):
     if isinstance(credentials, dict):
         keys = [credentials[name] for name in ("AccessKeyId", "SecretAccessKey", "SessionToken")]
     else:
-        keys = [credentials.access_key, credentials.secret_key, None] if credentials else ["none", "none", None]
+        keys = (
+            [credentials.access_key, credentials.secret_key, None] if credentials else ["none", "none", None]
+        )
     defaults = {"region_name": "us-east-1", "retries": {"total_max_attempts": 1}, "proxies": {}}
     return _session().client(
         service,

@@ -59,7 +59,9 @@ def test_an_account_is_bound_to_its_subject_and_gets_only_mapped_groups(provider
     cluster.dfs(*ann, "key", "create", "--ttl", "9h", status=DENIED)
     cluster.dfs("key", "create", "--user", "ann", status=DENIED)
     token = cluster.token("--user", "ann")
-    cluster.dfs("--identity", cluster.dir / "t.dfs", "login", cluster.nodes[0].listen, "--token", token, status=DENIED)
+    cluster.dfs(
+        "--identity", cluster.dir / "t.dfs", "login", cluster.nodes[0].listen, "--token", token, status=DENIED
+    )
     assert b"only administrator" in cluster.dfs(*ann, "user", "disable", "admin", status=None).stderr
     cluster.dfs("sso", "rm", "--yes", "corp")
     assert is_locked_out(cluster, ann)
@@ -77,7 +79,9 @@ def test_an_identity_renews_only_through_the_provider(provider):
 
     # One long-running command keeps the identity alive, also across a change of the provider's key.
     cluster.dfs("mkdir", "/open")
-    with subprocess.Popen(cluster.command(*ann, "watch", "/open"), env=cluster.env, stdout=subprocess.PIPE) as watch:
+    with subprocess.Popen(
+        cluster.command(*ann, "watch", "/open"), env=cluster.env, stdout=subprocess.PIPE
+    ) as watch:
         try:
             provider.rotate_key()
             for groups in [["root"], ["eng"]]:
@@ -152,9 +156,13 @@ def test_revoking_one_identity_ends_its_connections_keys_and_sessions(provider):
         keys = [cluster.json(*it, "key", "create") for it in (laptop, desktop)]
         keys = [Key(it["access_key"], it["secret_key"]) for it in keys]
         session = cluster.json(*laptop, "credentials")
-        with subprocess.Popen(cluster.command(*laptop, "watch", "/"), env=cluster.env, stdout=subprocess.PIPE) as watch:
+        with subprocess.Popen(
+            cluster.command(*laptop, "watch", "/"), env=cluster.env, stdout=subprocess.PIPE
+        ) as watch:
             try:
-                cluster.dfs(*cluster.login("eve"), "identity", "revoke", "--yes", "--user", user, lost, status=DENIED)
+                cluster.dfs(
+                    *cluster.login("eve"), "identity", "revoke", "--yes", "--user", user, lost, status=DENIED
+                )
                 cluster.dfs(*desktop, "identity", "revoke", "--yes", lost)
                 assert watch.wait(timeout=30) == DENIED
             finally:
@@ -183,7 +191,10 @@ def test_a_rotation_of_the_ca_keeps_revocations_and_sign_ins_and_ends_sessions(p
     assert failure(aws_client(cluster, "s3", session).list_buckets).startswith("ExpiredToken")
     for identity, id in zip(identities, ids, strict=True):
         old = identity[1].read_text()
-        until(lambda it=identity, old=old: cluster.dfs(*it, "whoami") and it[1].read_text() != old, "it is reissued")
+        until(
+            lambda it=identity, old=old: cluster.dfs(*it, "whoami") and it[1].read_text() != old,
+            "it is reissued",
+        )
         assert cluster.json(*identity, "whoami")["identity"] == id
         cluster.dfs("identity", "revoke", "--yes", id)
         assert is_locked_out(cluster, identity)
@@ -218,7 +229,10 @@ def test_a_job_gets_a_session_only_for_a_valid_token(provider):
         (f"{header}.{other_payload}.{signature}", "no key of its provider"),
         ("not a token", "no JWT"),
         (provider.token("stranger", groups=["sales"]), "in no group"),
-        *[(provider.token("u1", groups="eng", preferred_username=it), "has the name") for it in ("local", "dev")],
+        *[
+            (provider.token("u1", groups="eng", preferred_username=it), "has the name")
+            for it in ("local", "dev")
+        ],
     ]:
         error = failure(with_web_token, cluster, token)
         assert error.startswith("AccessDenied") and why in error, error
@@ -252,7 +266,11 @@ def test_a_provider_that_hangs_stops_only_new_sign_ins(provider):
 
 def test_a_provider_must_be_reachable_without_forgery(cluster):
     for issuer, why in [("http://id.example.com", b"use https"), ("http://127.0.0.1:1", b"no response")]:
-        result = cluster.dfs("sso", "set", "x", "--issuer", issuer, "--client-id", "dfs", "--allow", "*", status=2)
+        result = cluster.dfs(
+            "sso", "set", "x", "--issuer", issuer, "--client-id", "dfs", "--allow", "*", status=2
+        )
         assert why in result.stderr
-    assert b"no identity provider" in cluster.dfs("login", "--sso", cluster.nodes[0].http_url, status=2).stderr
+    assert (
+        b"no identity provider" in cluster.dfs("login", "--sso", cluster.nodes[0].http_url, status=2).stderr
+    )
     assert b"use https" in cluster.dfs("login", "--sso", "http://dfs.example.com", status=2).stderr

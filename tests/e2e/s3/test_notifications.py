@@ -110,7 +110,9 @@ def test_a_webhook_learns_only_what_the_author_of_its_rules_may_list(cluster, re
     top = f"/s3/{bucket}"
     receiver.subscribe(s3, bucket)
     assert failure(receiver.subscribe, cluster.s3(key=other), bucket).startswith("AccessDenied")
-    assert failure(cluster.s3(key=other).get_bucket_notification_configuration, Bucket=bucket).startswith("AccessDenied")
+    assert failure(cluster.s3(key=other).get_bucket_notification_configuration, Bucket=bucket).startswith(
+        "AccessDenied"
+    )
     limited = cluster.s3(key=cluster.key("--read-only", user="events-ann"))
     assert failure(receiver.subscribe, limited, bucket).startswith("AccessDenied")
 
@@ -127,8 +129,13 @@ def test_a_webhook_learns_only_what_the_author_of_its_rules_may_list(cluster, re
     s3.delete_bucket(Bucket=bucket)
     assert shown(receiver.take(3)) == ["Delete closed", "Resync private/", "Resync "]
     cluster.s3(key=other).create_bucket(Bucket=bucket)
-    assert "QueueConfigurations" not in cluster.s3(key=other).get_bucket_notification_configuration(Bucket=bucket)
-    until(lambda: not any(it["buckets"] for it in cluster.json("webhook", "ls") if it["arn"] == receiver.arn), "it ends")
+    assert "QueueConfigurations" not in cluster.s3(key=other).get_bucket_notification_configuration(
+        Bucket=bucket
+    )
+    until(
+        lambda: not any(it["buckets"] for it in cluster.json("webhook", "ls") if it["arn"] == receiver.arn),
+        "it ends",
+    )
 
 
 def test_a_rule_that_could_not_be_followed_is_refused(s3, bucket, receiver):
@@ -142,18 +149,24 @@ def test_a_rule_that_could_not_be_followed_is_refused(s3, bucket, receiver):
         {"TopicConfigurations": [{"TopicArn": receiver.arn, **events}]},
         {"EventBridgeConfiguration": {}},
     ]:
-        error = failure(s3.put_bucket_notification_configuration, Bucket=bucket, NotificationConfiguration=configuration)
+        error = failure(
+            s3.put_bucket_notification_configuration, Bucket=bucket, NotificationConfiguration=configuration
+        )
         assert error.startswith("InvalidArgument")
 
 
-@pytest.mark.parametrize(("status", "why"), [(None, "timed out"), (307, "redirects")], ids=["hangs", "redirects"])
+@pytest.mark.parametrize(
+    ("status", "why"), [(None, "timed out"), (307, "redirects")], ids=["hangs", "redirects"]
+)
 def test_a_dead_webhook_is_reported_and_gets_its_backlog_later(new_cluster, status, why):
     cluster = new_cluster(1)
     s3, bucket = cluster.s3(), cluster.bucket()
     with Receiver(cluster, "dead", token="bearer-token") as dead, Receiver(cluster, "alive") as alive:
         dead.status = status
         rules = [it.subscribe(s3, bucket) for it in (dead, alive)]
-        s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={"QueueConfigurations": rules})
+        s3.put_bucket_notification_configuration(
+            Bucket=bucket, NotificationConfiguration={"QueueConfigurations": rules}
+        )
         for number in range(20):
             s3.put_object(Bucket=bucket, Key=f"{number:02}")
         alive.take(20)
@@ -165,7 +178,10 @@ def test_a_dead_webhook_is_reported_and_gets_its_backlog_later(new_cluster, stat
         listing = cluster.dfs("webhook", "ls").stdout.decode()
         assert why in listing
         for secret in ["secret-path", "bearer-token"]:
-            assert secret not in listing + cluster.nodes[0].log() + cluster.dfs("audit", status=None).stdout.decode()
+            assert (
+                secret
+                not in listing + cluster.nodes[0].log() + cluster.dfs("audit", status=None).stdout.decode()
+            )
         cluster.nodes[0].kill()
         cluster.nodes[0].start()
         dead.status = 200
@@ -184,7 +200,9 @@ def test_a_gap_is_reported_and_the_events_go_on(new_cluster):
         cluster.dfs("user", "disable", "ann")
         until(lambda: b"ann is disabled" in cluster.dfs("webhook", "ls").stdout, "the delivery has stopped")
         # Without the policy of that time, the shard cannot tell which of these changes ann may see.
-        policy = {"Statement": {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "*"}}
+        policy = {
+            "Statement": {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "*"}
+        }
         cluster.dfs("mkdir", inner)
         cluster.dfs("bucket", "set", inner, "policy", "-", input=json.dumps(policy).encode())
         cluster.dfs("put", "-", f"{inner}/f", input=b"text")
@@ -193,7 +211,9 @@ def test_a_gap_is_reported_and_the_events_go_on(new_cluster):
         assert shown(receiver.take(1)) == ["Resync "]
         s3.put_object(Bucket=bucket, Key="later")
         assert shown(receiver.take(1)) == ["Put later"]
-        cluster.wait_for_status(lambda status: "webhook_gap" in [it["code"] for it in status["checks"]], "a warning")
+        cluster.wait_for_status(
+            lambda status: "webhook_gap" in [it["code"] for it in status["checks"]], "a warning"
+        )
 
 
 def listing(s3, bucket, prefix=""):
@@ -225,7 +245,12 @@ def test_a_receiver_equals_the_bucket_after_kills_splits_and_merges(new_cluster)
             until(lambda: len(receiver.events) > count + 30, "more events arrive")
 
         with Repeater(change), Repeater(change), Repeater(change):
-            for step in [("split", f"{top}/a"), ("split", top), ("split", f"{top}/b", "--at", "3"), ("merge", f"{top}/a")]:
+            for step in [
+                ("split", f"{top}/a"),
+                ("split", top),
+                ("split", f"{top}/b", "--at", "3"),
+                ("merge", f"{top}/a"),
+            ]:
                 goes_on()
                 cluster.dfs("shard", *step)
                 leader = next(it["leader"] for it in cluster.json("status")["shards"] if it["shard"] == 0)
@@ -236,10 +261,17 @@ def test_a_receiver_equals_the_bucket_after_kills_splits_and_merges(new_cluster)
                 cluster.wait_until_healthy()
 
         def applied(events):
-            return {key: etag for key, etag in {it.key: it.object.get("eTag") for it in events}.items() if etag}
+            return {
+                key: etag for key, etag in {it.key: it.object.get("eTag") for it in events}.items() if etag
+            }
 
-        until(lambda: applied(list(receiver.events)) == listing(cluster.s3(), bucket), "the receiver equals the bucket")
-        assert applied(sorted(receiver.events, key=lambda it: it.object["sequencer"])) == applied(receiver.events)
+        until(
+            lambda: applied(list(receiver.events)) == listing(cluster.s3(), bucket),
+            "the receiver equals the bucket",
+        )
+        assert applied(sorted(receiver.events, key=lambda it: it.object["sequencer"])) == applied(
+            receiver.events
+        )
         assert "Resync" not in {it.name for it in receiver.events}
 
 
@@ -262,7 +294,10 @@ def test_a_listener_gets_plain_keys_until_it_has_to_list_again(cluster, s3, buck
     s3.put_object(Bucket=bucket, Key="other")
     s3.put_object(Bucket=bucket, Key="d/a b+c")
     cluster.dfs("mv", f"/s3/{bucket}/d", f"/s3/{bucket}/e")
-    assert [next_event(response) for _ in range(2)] == [("s3:ObjectCreated:Put", "d/a b+c"), ("dfs:Resync", "d/")]
+    assert [next_event(response) for _ in range(2)] == [
+        ("s3:ObjectCreated:Put", "d/a b+c"),
+        ("dfs:Resync", "d/"),
+    ]
     with pytest.raises((http.client.IncompleteRead, ConnectionError)):
         response.read()
 

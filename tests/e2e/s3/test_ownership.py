@@ -45,7 +45,9 @@ def test_a_bucket_with_a_public_acl_or_another_ownership_is_rejected(s3, bucket)
     assert error_of(s3.head_bucket, Bucket=new["Bucket"])[0] == 404
     for name, status in [("ObjectWriter", 501), ("Other", 400)]:
         controls = {"Rules": [{"ObjectOwnership": name}]}
-        assert error_of(s3.put_bucket_ownership_controls, Bucket=bucket, OwnershipControls=controls)[0] == status
+        assert (
+            error_of(s3.put_bucket_ownership_controls, Bucket=bucket, OwnershipControls=controls)[0] == status
+        )
 
 
 def test_the_owner_of_a_bucket_that_is_created_with_the_controls_owns_its_objects(cluster, s3, bucket):

@@ -51,4 +51,6 @@ def test_boto3_creates_uploads_and_presigns_in_such_a_region(cluster, bucket):
 def test_sts_and_its_sessions_work_in_such_a_region(cluster, bucket):
     sts = aws_client(cluster, "sts", cluster.admin_key, region_name="RegionOne")
     session = sts.assume_role(**ROLE)["Credentials"]
-    aws_client(cluster, "s3", session, region_name="RegionOne").put_object(Bucket=bucket, Key="k", Body=b"text")
+    aws_client(cluster, "s3", session, region_name="RegionOne").put_object(
+        Bucket=bucket, Key="k", Body=b"text"
+    )

@@ -5,6 +5,7 @@ import email.utils
 import hashlib
 import hmac
 import socket
+import time
 import urllib.parse
 import zlib
 
@@ -107,6 +108,21 @@ def test_version_2_must_sign_the_path_of_a_bucket_as_it_is_sent(cluster, bucket)
     assert get("/", f"{path}/", host=f"{bucket}.{S3_DOMAIN}").status == 200
     # boto3 does this: see findings/botocore-sigv2-bucket-path.sh.
     assert get(path, f"{path}/").error == (403, "SignatureDoesNotMatch")
+
+
+@pytest.mark.parametrize("zone", ["GMT", "+0000"])
+@pytest.mark.parametrize("name", ["date", "x-amz-date"])
+def test_version_2_takes_each_date_that_clients_send(cluster, bucket, name, zone):
+    def get(secret, age=0):
+        date = email.utils.formatdate(time.time() - age, usegmt=True).replace("GMT", zone)
+        signed = date if name == "date" else f"\nx-amz-date:{date}"
+        digest = hmac.digest(secret.encode(), f"GET\n\n\n{signed}\n/{bucket}".encode(), "sha1")
+        headers = {name: date, "authorization": f"AWS {cluster.admin_key.access_key}:{b64(digest)}"}
+        return cluster.raw("GET", f"/{bucket}", headers=headers, signed=False)
+
+    assert get(cluster.admin_key.secret_key).status == 200
+    assert get("wrong").error == (403, "SignatureDoesNotMatch")
+    assert get(cluster.admin_key.secret_key, age=3600).error == (403, "RequestTimeTooSkewed")
 
 
 @pytest.mark.parametrize("version", ["s3", "s3v4"])

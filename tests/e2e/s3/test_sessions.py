@@ -32,14 +32,23 @@ def test_a_session_works_on_every_gateway_and_in_every_form_of_signature(cluster
         s3 = aws_client(cluster, "s3", session, node)
         s3.put_object(Bucket=bucket, Key="k", Body=bytes(MIB))
         assert len(s3.get_object(Bucket=bucket, Key="k")["Body"].read()) == MIB
-        assert aws_client(cluster, "sts", session, node).get_caller_identity()["Arn"].endswith(":user/sts-ann")
+        assert (
+            aws_client(cluster, "sts", session, node).get_caller_identity()["Arn"].endswith(":user/sts-ann")
+        )
     for version in ["s3v4", "s3"]:
         s3 = aws_client(cluster, "s3", session, signature_version=version)
         url = s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "k"})
         assert len(urllib.request.urlopen(url).read()) == MIB
         form = s3.generate_presigned_post(bucket, version)
         fields = [f"--form-string={name}={value}" for name, value in form["fields"].items()]
-        run("curl", "-fsS", *[part for it in fields for part in it.split("=", 1)], "-F", "file=text", form["url"])
+        run(
+            "curl",
+            "-fsS",
+            *[part for it in fields for part in it.split("=", 1)],
+            "-F",
+            "file=text",
+            form["url"],
+        )
         assert s3.get_object(Bucket=bucket, Key=version)["Body"].read() == b"text"
     link = json.loads(cluster.api("POST", f"/v1/links/s3/{bucket}/k", key=bearer(session)).body)["url"]
     assert len(cluster.api("GET", link, headers={"authorization": None}).body) == MIB
@@ -70,7 +79,12 @@ def test_a_session_has_no_more_rights_and_no_longer_life_than_its_key(cluster, s
 
     session = assume_role(cluster, cluster.admin_key)
     assert failure(assume_role, cluster, session).startswith("AccessDenied")
-    assert cluster.api("POST", "/v1/keys", b"{}", {"content-type": "application/json"}, key=bearer(session)).status == 403
+    assert (
+        cluster.api(
+            "POST", "/v1/keys", b"{}", {"content-type": "application/json"}, key=bearer(session)
+        ).status
+        == 403
+    )
 
 
 def test_a_session_ends_with_its_key_its_user_and_its_time(cluster):
@@ -100,7 +114,9 @@ def test_a_token_works_only_unaltered_and_with_its_own_credentials(cluster):
     client = aws_client(cluster, "s3", other | {"SecretAccessKey": session["SecretAccessKey"]})
     assert failure(client.list_buckets).startswith("SignatureDoesNotMatch")
     key = cluster.admin_key
-    client = aws_client(cluster, "s3", session | {"AccessKeyId": key.access_key, "SecretAccessKey": key.secret_key})
+    client = aws_client(
+        cluster, "s3", session | {"AccessKeyId": key.access_key, "SecretAccessKey": key.secret_key}
+    )
     assert failure(client.list_buckets).startswith("InvalidToken")
     for node in cluster.nodes:
         assert token not in node.log()
@@ -166,7 +182,9 @@ def test_a_policy_that_allows_everything_changes_nothing_and_grants_nothing(clus
     s3.delete_object(**own, Key="d/")
     s3.put_object(**own, Key="public", ACL="public-read")
     s3.delete_object(**own, Key="public")
-    s3.put_bucket_ownership_controls(**own, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]})
+    s3.put_bucket_ownership_controls(
+        **own, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
+    )
     s3.put_bucket_tagging(**own, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
     s3.put_bucket_versioning(**own, VersioningConfiguration={"Status": "Enabled"})
     version = s3.put_object(**own, Key="k", Tagging="a=b")["VersionId"]
@@ -180,15 +198,23 @@ def test_a_policy_that_allows_everything_changes_nothing_and_grants_nothing(clus
     [
         ({"DurationSeconds": 43_201}, "ValidationError"),
         ({"Policy": "{"}, "MalformedPolicyDocument"),
-        ({"Policy": json.dumps({"Statement": statement("GetObjcet", "*", effect="Deny")})}, "MalformedPolicyDocument"),
-        ({"Policy": json.dumps({"Statement": statement("*", "*", Principal="*")})}, "MalformedPolicyDocument"),
+        (
+            {"Policy": json.dumps({"Statement": statement("GetObjcet", "*", effect="Deny")})},
+            "MalformedPolicyDocument",
+        ),
+        (
+            {"Policy": json.dumps({"Statement": statement("*", "*", Principal="*")})},
+            "MalformedPolicyDocument",
+        ),
         ({"Policy": json.dumps({"Statement": statement("*", "b" * 2048)})}, "MalformedPolicyDocument"),
         ({"PolicyArns": [{"arn": "arn:aws:iam::aws:policy/ReadOnlyAccess"}]}, "NotImplemented"),
         ({"SerialNumber": "123456789", "TokenCode": "123456"}, "NotImplemented"),
     ],
 )
 def test_no_restriction_of_a_session_is_ignored(cluster, parameters, code):
-    assert failure(aws_client(cluster, "sts", cluster.admin_key).assume_role, **ROLE, **parameters).startswith(code)
+    assert failure(
+        aws_client(cluster, "sts", cluster.admin_key).assume_role, **ROLE, **parameters
+    ).startswith(code)
 
 
 def test_sts_needs_the_right_secret(cluster):
@@ -238,16 +264,27 @@ def test_boto3_gets_the_credentials_of_an_identity_from_the_command(cluster, s3,
     s3.put_object(Bucket=bucket, Key="k", Body=b"content")
     (tmp_path / "config").write_text(f"[default]\ncredential_process = {cluster.binary} credentials\n")
     env = os.environ | cluster.env | {"AWS_CONFIG_FILE": str(tmp_path / "config")}
-    assert "content" in str(run_python(cluster, bucket, BOTO3, env | {"AWS_ENDPOINT_URL": cluster.nodes[0].s3_url}))
+    assert "content" in str(
+        run_python(cluster, bucket, BOTO3, env | {"AWS_ENDPOINT_URL": cluster.nodes[0].s3_url})
+    )
 
 
 @pytest.mark.slow
 def test_rclone_assumes_a_role_and_uses_the_endpoint_for_containers(cluster, s3, bucket, tmp_path):
     s3.put_object(Bucket=bucket, Key="k", Body=b"content")
     env = container_environment(cluster, tmp_path)
-    command = ["rclone", "cat", "--s3-provider=Other", f"--s3-endpoint={cluster.nodes[0].s3_url}", f":s3:{bucket}/k"]
+    command = [
+        "rclone",
+        "cat",
+        "--s3-provider=Other",
+        f"--s3-endpoint={cluster.nodes[0].s3_url}",
+        f":s3:{bucket}/k",
+    ]
     assert "content" in str(run(*command, "--s3-env-auth", env=env))
-    key = [f"--s3-access-key-id={cluster.admin_key.access_key}", f"--s3-secret-access-key={cluster.admin_key.secret_key}"]
+    key = [
+        f"--s3-access-key-id={cluster.admin_key.access_key}",
+        f"--s3-secret-access-key={cluster.admin_key.secret_key}",
+    ]
     assert "content" in str(run(*command, *key, f"--s3-role-arn={ROLE['RoleArn']}", env=env))
 
 
@@ -261,11 +298,15 @@ def test_duckdb_and_minio_use_sessions(cluster, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"content")
     url, key = cluster.nodes[0].s3_url, cluster.admin_key
     host = url.removeprefix("http://")
-    client = minio.Minio(host, secure=False, credentials=AssumeRoleProvider(url, key.access_key, key.secret_key))
+    client = minio.Minio(
+        host, secure=False, credentials=AssumeRoleProvider(url, key.access_key, key.secret_key)
+    )
     assert client.get_object(bucket, "k").read() == b"content"
 
     session = assume_role(cluster, key, statement("GetObject", f"{bucket}/*"))
     database = duckdb_with_httpfs()
-    secret = "KEY_ID '{AccessKeyId}', SECRET '{SecretAccessKey}', SESSION_TOKEN '{SessionToken}'".format(**session)
+    secret = "KEY_ID '{AccessKeyId}', SECRET '{SecretAccessKey}', SESSION_TOKEN '{SessionToken}'".format(
+        **session
+    )
     database.sql(f"CREATE SECRET (TYPE s3, {secret}, ENDPOINT '{host}', USE_SSL false, URL_STYLE 'path')")
     assert database.sql(f"SELECT content FROM read_text('s3://{bucket}/k')").fetchone() == ("content",)

@@ -7,7 +7,7 @@
 
 use dfs_fuzzing::{TARGETS, Target};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -218,5 +218,5 @@ targets! {
     client_request client_response shard_request raft_message commands records shard_state
     root_command log_segment pack chunk_file raft_snapshot identity certificate
     certificate_request encrypted_ca config names peer_message chunk_range access_key bucket_policy watch find
-    backup s3_request versioning lifecycle_rules acl
+    backup s3_request versioning lifecycle_rules acl session web_token
 }

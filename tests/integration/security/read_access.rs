@@ -8,10 +8,12 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{
     Ack, ChunkHash, ChunkRange, DfsPath, Extent, Gid, GroupId, Inode, NodeId, OpSeq, Precondition,
-    Revision, SessionId, SessionSlot, ShardTime, Uid,
+    Revision, SecretKey, SessionId, SessionSlot, ShardTime, Uid, WallTime,
 };
 use dfs_net::{ALPN_CLIENT, ALPN_NODE};
 use dfs_proto::ca::CaRequest;
+use dfs_proto::notification::Webhook;
+use dfs_proto::sign_in::Binding;
 use dfs_proto::{
     AdminRequest, AttrChanges, Body, ClientRequest, ClientResponse, Data, LocatedExtent, Mutation,
     NewUser, Op, Origin, PeerRequest, Proof, RecoveryRequest, RenewalTicket, Resolved, TokenRole,
@@ -383,18 +385,69 @@ fn variants<T: std::fmt::Debug>(unknown: serde_json::Result<T>) -> BTreeSet<Stri
     names
 }
 
+/// The administrative requests about users, groups, providers and webhooks.
+fn account_requests() -> Vec<AdminRequest> {
+    use AdminRequest as A;
+    let name = || "bob".to_owned();
+    let provider = dfs_fuzzing::provider();
+    let binding = Binding {
+        issuer: provider.issuer.clone(),
+        subject: name(),
+        claims_at: WallTime(0),
+    };
+    vec![
+        A::Users,
+        A::AddUser(NewUser {
+            name: "eve".into(),
+            uid: None,
+            groups: Vec::new(),
+        }),
+        A::RemoveUser(name()),
+        A::SetUserQuota {
+            user: name(),
+            change: Default::default(),
+        },
+        A::SetUser(UserChange {
+            name: name(),
+            add_groups: vec!["admin".into()],
+            ..UserChange::default()
+        }),
+        A::SetUserDisabled {
+            name: name(),
+            is_disabled: true,
+        },
+        A::BindUser {
+            name: name(),
+            binding,
+        },
+        A::RateLimits,
+        A::AddGroup {
+            name: name(),
+            gid: None,
+        },
+        A::RemoveGroup(Gid(0)),
+        A::Providers,
+        A::SetProvider(Box::new(provider)),
+        A::RemoveProvider(name()),
+        A::Webhooks,
+        A::SetWebhook(Box::new(Webhook {
+            name: name(),
+            url: SecretKey::new("https://hook.test"),
+            token: None,
+        })),
+        A::RemoveWebhook(name()),
+    ]
+}
+
 #[test]
 fn an_ordinary_user_is_denied_every_administrative_request() {
     use AdminRequest as A;
     let node = NodeId(1);
     let shard = GroupId::FIRST;
-    let name = || "bob".to_owned();
     let role = TokenRole::Node;
     let ttl_ms = 60_000;
     let force = true;
     let first = true;
-    let uid = None;
-    let groups = Vec::new();
     let to = vec![node];
     let requests = [
         A::CreateToken { role, ttl_ms },
@@ -413,28 +466,6 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
         A::Plan(vec![1]),
         A::Scrub { now: true },
         A::Repair,
-        A::Users,
-        A::AddUser(NewUser {
-            name: "eve".into(),
-            uid,
-            groups,
-        }),
-        A::RemoveUser(name()),
-        A::SetUserQuota {
-            user: name(),
-            change: Default::default(),
-        },
-        A::SetUser(UserChange {
-            name: name(),
-            add_groups: vec!["admin".into()],
-            ..UserChange::default()
-        }),
-        A::RateLimits,
-        A::AddGroup {
-            name: name(),
-            gid: None,
-        },
-        A::RemoveGroup(Gid(0)),
         A::Tokens,
         A::RemoveToken(1),
         A::Diagnose(node),
@@ -460,6 +491,7 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
         A::MoveShard { shard, to, first },
         A::Recover(RecoveryRequest::Finish),
     ];
+    let requests = Vec::from_iter(requests.into_iter().chain(account_requests()));
     let name_of = |request: &A| {
         let text = format!("{request:?}");
         text.split([' ', '(']).next().unwrap().to_owned()
@@ -473,7 +505,7 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
     let from = None;
     let gc = ClientRequest::Gc { now: true };
     let others = [gc, ClientRequest::FsckPart { path, chunks, from }];
-    for request in requests.map(ClientRequest::Admin).into_iter().chain(others) {
+    for request in requests.into_iter().map(ClientRequest::Admin).chain(others) {
         let error = site.call(request.clone()).unwrap_err();
         assert_eq!(error.code, Code::Denied, "{request:?}: {error}");
     }

@@ -28,7 +28,7 @@ use crate::real::lmdb::release::{Reader, Readers};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use heed::types::Bytes as Raw;
-use heed::{Database, Env, EnvOpenOptions, MdbError, RoTxn, RwTxn, WithoutTls};
+use heed::{CommitOrAbort, Database, Env, EnvOpenOptions, MdbError, RoTxn, RwTxn, WithoutTls};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Bound;
@@ -64,7 +64,7 @@ const PROBE_FILE: &str = "probe";
 /// A KV engine backed by the LMDB environment in one directory.
 pub struct LmdbEngine {
     env: Env<WithoutTls>,
-    db: Database<Raw, Raw>,
+    db: Database<'static, Raw, Raw>,
     path: PathBuf,
     page_bytes: usize,
     /// Set once a commit has failed (invariant 2).
@@ -112,9 +112,11 @@ impl LmdbEngine {
             }?;
             drop(link);
             extend_to_last_page(path, &env)?;
-            let mut txn = env.write_txn()?;
-            let db = env.create_database(&mut txn, None)?;
-            txn.commit()?;
+            let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
+                let db = opener.create_database(txn, None);
+                db.map(CommitOrAbort::<_, ()>::Commit)
+            })?;
+            let db = created.unwrap_commit();
             Ok((env, db))
         };
         let (env, db) = open().map_err(|error| open_error(path, &error))?;
@@ -122,7 +124,7 @@ impl LmdbEngine {
         // Check again, because the open may have created the file.
         let parses_pages = parse_pages && can_parse_pages(path);
         Ok(LmdbEngine {
-            page_bytes: env.stat().page_size as usize,
+            page_bytes: env.unnamed_database_stat().page_size as usize,
             env,
             db,
             path: path.to_owned(),
@@ -253,7 +255,7 @@ impl KvEngine for LmdbEngine {
     }
 
     fn free_bytes(&self) -> Result<u64> {
-        let tree = self.env.stat();
+        let tree = self.env.unnamed_database_stat();
         let pages = (2 + tree.branch_pages + tree.leaf_pages + tree.overflow_pages) as u64;
         Ok((self.used_bytes()?).saturating_sub(pages * u64::from(tree.page_size)))
     }
@@ -273,7 +275,7 @@ impl KvEngine for LmdbEngine {
 struct LmdbRead {
     txn: RoTxn<'static, WithoutTls>,
     _reader: Reader,
-    db: Database<Raw, Raw>,
+    db: Database<'static, Raw, Raw>,
     path: PathBuf,
 }
 
@@ -453,7 +455,7 @@ fn ensure_not_marked_corrupt(path: &Path) -> Result<()> {
 /// harmless.
 fn extend_to_last_page(path: &Path, env: &Env<WithoutTls>) -> heed::Result<()> {
     let pages = env.info().last_page_number as u64 + 1;
-    let needed = pages.saturating_mul(u64::from(env.stat().page_size));
+    let needed = pages.saturating_mul(u64::from(env.unnamed_database_stat().page_size));
     let data = path.join(DATA_FILE);
     let len = std::fs::metadata(&data)?.len();
     if len < needed {
@@ -601,7 +603,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine = LmdbEngine::open(dir.path(), 1 << 20).unwrap();
         assert!(engine.parses_pages, "LMDB has changed its format");
-        let page_bytes = u64::from(engine.env.stat().page_size);
+        let page_bytes = u64::from(engine.env.unnamed_database_stat().page_size);
         drop(engine);
         let data = dir.path().join(DATA_FILE);
         let file = OpenOptions::new().write(true).open(data).unwrap();

@@ -190,7 +190,7 @@ mod tests {
         engine.commit(vec![put(2)]).unwrap();
         let before = contents(&*engine.begin_read().unwrap());
         let page = engine.env.info().last_txn_id as u64 % 2;
-        let magic = page * u64::from(engine.env.stat().page_size) + 16;
+        let magic = page * u64::from(engine.env.unnamed_database_stat().page_size) + 16;
         let data = dir.path().join("data.mdb");
         let file = std::fs::File::options().write(true).open(data).unwrap();
         file.write_all_at(&[0; 4], magic).unwrap();
@@ -206,7 +206,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data.mdb");
         let engine = LmdbEngine::open(dir.path(), MAP_BYTES).unwrap();
-        let page_bytes = engine.env.stat().page_size as usize;
+        let page_bytes = engine.env.unnamed_database_stat().page_size as usize;
         let puts = |step, fill: u8| -> Vec<KvOp> {
             let put = |number| KvOp::Put(key(number), vec![fill; 90 * number as usize].into());
             (0..100_u32).step_by(step).map(put).collect()

@@ -10,7 +10,7 @@
 
 use crate::sim::disk::content::{Content, PAGE_BYTES};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Writes are atomic up to this size and alignment, in bytes.

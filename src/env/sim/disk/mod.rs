@@ -34,7 +34,7 @@ use content::Content;
 use fault::{FaultPlan, Verdict, crashed};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use state::State;
 use std::collections::BTreeMap;
 use std::io;

@@ -7,7 +7,7 @@ use crate::sim::disk::file::SimFile;
 use crate::sim::disk::state::State;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use rand::Rng;
+use rand::RngExt;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use crate::sim::disk::engine_state::EngineState;
 use crate::sim::disk::fault::{FaultError, FaultPlan, OpKind, Verdict};
 use crate::sim::disk::inode::UnsyncedChange;
 use crate::sim::disk::tree::{InodeRef, Tree};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::io;

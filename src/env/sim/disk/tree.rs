@@ -8,7 +8,7 @@
 
 use crate::sim::disk::inode::Inode;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};

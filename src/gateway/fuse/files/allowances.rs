@@ -96,5 +96,5 @@ impl Limits {
 
 fn try_subtract(counter: &AtomicU64, bytes: u64) -> bool {
     let subtract = |left: u64| left.checked_sub(bytes);
-    (counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract)).is_ok()
+    (counter.try_update(Ordering::Relaxed, Ordering::Relaxed, subtract)).is_ok()
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use dfs_client::{Code, Error, FileSlice};
-use fuser::{Errno, OpenFlags, WriteFlags};
+use fuser::{Errno, FallocateFlags, OpenFlags, Whence, WriteFlags};
 use tokio::sync::MutexGuard;
 
 use super::file::{Content, Home, OpenFile, modified_at};
@@ -167,10 +167,10 @@ impl Files {
         fh: u64,
         offset: u64,
         len: u64,
-        mode: i32,
+        mode: FallocateFlags,
     ) -> Result<()> {
-        let zeroing = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
-        if mode & !(zeroing | libc::FALLOC_FL_KEEP_SIZE) != 0 {
+        let zeroing = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE;
+        if !(zeroing | FallocateFlags::FALLOC_FL_KEEP_SIZE).contains(mode) {
             return Err(Errno::EOPNOTSUPP);
         }
         let end = offset.checked_add(len).ok_or(Errno::EFBIG)?;
@@ -182,11 +182,11 @@ impl Files {
         caller.ensure_waiting()?;
         content.handle.set_role(descriptor.role);
         let size = content.handle.size();
-        if mode & libc::FALLOC_FL_KEEP_SIZE == 0 && end > size {
+        if !mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE) && end > size {
             self.change(file, &mut content, ContentChange::Resize(end))
                 .await?;
         }
-        if mode & zeroing != 0 && offset < size {
+        if mode.intersects(zeroing) && offset < size {
             let hole = ContentChange::PunchHole(offset..end.min(size));
             self.change(file, &mut content, hole).await?;
         }
@@ -194,14 +194,13 @@ impl Files {
     }
 
     /// Finds the next data or hole. The kernel does the other kinds of seek itself.
-    pub async fn lseek(&self, fh: u64, offset: u64, whence: i32) -> Result<u64> {
+    pub async fn lseek(&self, fh: u64, offset: u64, whence: Whence) -> Result<u64> {
         let descriptor = self.descriptor(fh)?;
         self.follow_if_due(&descriptor.file).await?;
         let content = self.readable(&descriptor).await?;
         let found = match whence {
-            libc::SEEK_DATA => self.bounded(content.handle.seek_data(offset)).await,
-            libc::SEEK_HOLE => self.bounded(content.handle.seek_hole(offset)).await,
-            _ => return Err(Errno::EINVAL),
+            Whence::Data => self.bounded(content.handle.seek_data(offset)).await,
+            Whence::Hole => self.bounded(content.handle.seek_hole(offset)).await,
         };
         let found = found.map_err(|error| errno::report("lseek", &error))?;
         found.ok_or(Errno::ENXIO)

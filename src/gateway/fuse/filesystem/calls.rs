@@ -11,18 +11,18 @@ use super::requests::{KernelInit, Requests};
 use crate::kernel::{Lock, SetAttr};
 use bytes::Bytes;
 use dfs_client::RangeMode;
-use fuser::{AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, FileType, INodeNo};
 use fuser::{
-    InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, Request, RequestId,
+    AccessFlags, CopyFileRangeFlags, Errno, FallocateFlags, FileHandle, FileType, INodeNo,
 };
-use fuser::{ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty};
-use fuser::{ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite};
-use fuser::{ReplyXattr, StatxMask, TimeOrNow, WriteFlags};
+use fuser::{InitFlags, KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags};
+use fuser::{ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory};
+use fuser::{ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen};
+use fuser::{ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId};
+use fuser::{SecurityContext, StatxMask, Whence, WriteFlags, XattrFlags};
 use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 /// Without these, O_TRUNC would publish an empty file, locks would stay on this machine, and reads
 /// would return old pages.
@@ -44,17 +44,19 @@ const WANTED: InitFlags = InitFlags::FUSE_DO_READDIRPLUS
     .union(InitFlags::FUSE_CACHE_SYMLINKS)
     .union(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
 
+/// What fuser would ask for by default. A takeover fails between versions that negotiate different flags.
+///
+/// - ASYNC_DIO sends the parts of one direct write at once. They could be applied out of order, which
+///   would reorder an append, and a later part could succeed after an earlier one has failed.
+/// - SETXATTR_EXT only tells when an ACL must clear the set-group-id bit. `set_acl` decides that itself,
+///   as it must before Linux 5.13.
+const UNWANTED: InitFlags = InitFlags::FUSE_ASYNC_DIO.union(InitFlags::FUSE_SETXATTR_EXT);
+
 /// The largest WRITE: the kernel's default limit of 256 pages.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
 
 /// Read-ahead, write-back and RELEASE requests in flight. More wait in the kernel.
 const BACKGROUND_REQUESTS_MAX: u16 = 64;
-
-/// The most that one COPY_FILE_RANGE copies. Its reply has 32 bits, and the caller asks for the rest.
-const COPY_BYTES_MAX: u64 = 1 << 31;
-
-/// The bits of a mode that are not the file type.
-const PERMISSIONS: u32 = 0o7777;
 
 /// The attribute of the mounted directory that has the address for a takeover. It is not listed.
 pub const TAKEOVER_NAME: &str = "dfs.takeover";
@@ -98,6 +100,7 @@ impl fuser::Filesystem for Filesystem {
         let fuser::Version(major, minor) = config.kernel_abi();
         let capabilities = config.capabilities().bits();
         self.0.init.get_or_init(|| KernelInit { major, minor, capabilities });
+        config.remove_capabilities(UNWANTED);
         let wanted = REQUIRED | (WANTED & config.capabilities());
         let unsupported = |what: &str| io::Error::other(format!("the kernel's FUSE lacks {what}"));
         config.add_capabilities(wanted).map_err(|_| unsupported("locks or atomic truncation"))?;
@@ -133,8 +136,7 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn statx(
-        &self, req: &Request, inode: INodeNo, fh: Option<FileHandle>, _flags: u32, _: StatxMask,
-        reply: ReplyStatx,
+        &self, req: &Request, inode: INodeNo, fh: Option<FileHandle>, _: StatxMask, reply: ReplyStatx,
     ) {
         self.0.serve("getattr", req, OnStop, reply, |fs, _| async move {
             fs.namespace.getattr(inode.0, fh.map(|fh| fh.0)).await
@@ -142,13 +144,11 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn setattr(
-        &self, req: &Request, inode: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>,
-        size: Option<u64>, atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>, fh: Option<FileHandle>, _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>, _bkuptime: Option<SystemTime>, _: Option<BsdFileFlags>,
+        &self, req: &Request, inode: INodeNo, changes: fuser::SetAttr, fh: Option<FileHandle>,
         _kill_suid_gid: bool, reply: ReplyAttr,
     ) {
-        let mode = mode.map(|mode| mode & PERMISSIONS);
+        let fuser::SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
+        let mode = mode.map(bits);
         let handle = fh.map(|fh| fh.0);
         let changes = SetAttr { mode, uid, gid, size, atime, mtime, handle };
         let abandon = if size.is_some() { OnExit } else { OnStop };
@@ -174,29 +174,29 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn mknod(
-        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32,
-        _: Owner, reply: ReplyEntry,
+        &self, req: &Request, parent: INodeNo, name: &OsStr, kind: FileType, mode: Mode, umask: Mode,
+        rdev: u32, _: Owner, _: &[SecurityContext<'_>], reply: ReplyEntry,
     ) {
         let name = name.to_owned();
         self.0.serve("mknod", req, OnStop, reply, |fs, c| async move {
-            let c = c.with_umask(umask);
-            fs.namespace.mknod(&c, parent.0, &name, file_type(mode)?, mode & PERMISSIONS, rdev).await
+            let c = c.with_umask(bits(umask));
+            fs.namespace.mknod(&c, parent.0, &name, kind, bits(mode), rdev).await
         });
     }
 
     fn mkdir(
-        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, _: Owner,
-        reply: ReplyEntry,
+        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: Mode, umask: Mode, _: Owner,
+        _: &[SecurityContext<'_>], reply: ReplyEntry,
     ) {
         let name = name.to_owned();
         self.0.serve("mkdir", req, OnStop, reply, |fs, c| async move {
-            fs.namespace.mkdir(&c.with_umask(umask), parent.0, &name, mode & PERMISSIONS).await
+            fs.namespace.mkdir(&c.with_umask(bits(umask)), parent.0, &name, bits(mode)).await
         });
     }
 
     fn symlink(
         &self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner,
-        reply: ReplyEntry,
+        _: &[SecurityContext<'_>], reply: ReplyEntry,
     ) {
         let name = name.to_owned();
         let target = target.to_owned();
@@ -282,8 +282,8 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn setxattr(
-        &self, req: &Request, inode: INodeNo, name: &OsStr, value: &[u8], flags: i32, _position: u32,
-        reply: ReplyEmpty,
+        &self, req: &Request, inode: INodeNo, name: &OsStr, value: &[u8], flags: XattrFlags,
+        _position: u32, _kill_sgid: bool, reply: ReplyEmpty,
     ) {
         let name = name.to_owned();
         let value = value.to_vec();
@@ -300,14 +300,12 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn create(
-        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32,
-        _kill_suid_gid: bool, _: Owner, reply: ReplyCreate,
+        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: Mode, umask: Mode, flags: OpenFlags,
+        _kill_suid_gid: bool, _: Owner, _: &[SecurityContext<'_>], reply: ReplyCreate,
     ) {
         let name = name.to_owned();
-        let mode = mode & PERMISSIONS;
-        let flags = OpenFlags(flags);
         self.0.serve("create", req, OnStop, reply, |fs, c| async move {
-            fs.files.create(&c.with_umask(umask), parent.0, &name, mode, flags).await
+            fs.files.create(&c.with_umask(bits(umask)), parent.0, &name, bits(mode), flags).await
         });
     }
 
@@ -364,8 +362,8 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn fallocate(
-        &self, req: &Request, _: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32,
-        reply: ReplyEmpty,
+        &self, req: &Request, _: INodeNo, fh: FileHandle, offset: u64, length: u64,
+        mode: FallocateFlags, reply: ReplyEmpty,
     ) {
         self.0.serve("fallocate", req, OnExit, reply, |fs, c| async move {
             fs.files.fallocate(&c, fh.0, offset, length, mode).await
@@ -373,32 +371,28 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn lseek(
-        &self, req: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek,
+        &self, req: &Request, _: INodeNo, fh: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek,
     ) {
         self.0.serve("lseek", req, OnStop, reply, |fs, _| async move {
-            let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
-            let found = fs.files.lseek(fh.0, offset, whence).await?;
-            i64::try_from(found).map_err(|_| Errno::EOVERFLOW)
+            fs.files.lseek(fh.0, offset, whence).await
         });
     }
 
     fn copy_file_range(
         &self, req: &Request, _: INodeNo, from: FileHandle, from_offset: u64, _: INodeNo,
-        to: FileHandle, to_offset: u64, length: u64, _: CopyFileRangeFlags, reply: ReplyWrite,
+        to: FileHandle, to_offset: u64, length: u64, _: CopyFileRangeFlags, reply: ReplyCopyFileRange,
     ) {
-        let length = length.min(COPY_BYTES_MAX);
         self.0.serve("copy_file_range", req, OnExit, reply, |fs, c| async move {
-            let copy = fs.files.copy_file_range(&c, from.0, from_offset, to.0, to_offset, length);
-            u32::try_from(copy.await?).map_err(|_| Errno::EOVERFLOW)
+            fs.files.copy_file_range(&c, from.0, from_offset, to.0, to_offset, length).await
         });
     }
 
     fn getlk(
         &self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64,
-        kind: i32, pid: u32, reply: ReplyLock,
+        kind: LockType, reply: ReplyLock,
     ) {
         self.0.serve("getlk", req, OnStop, reply, |fs, _| async move {
-            let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind)?, pid };
+            let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind), pid: 0 };
             let conflict = fs.files.getlk(fh.0, lock).await?;
             Ok(conflict.unwrap_or(Lock { mode: None, ..lock }))
         });
@@ -406,40 +400,32 @@ impl fuser::Filesystem for Filesystem {
 
     fn setlk(
         &self, req: &Request, inode: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64,
-        kind: i32, pid: u32, wait: bool, reply: ReplyEmpty,
+        kind: LockType, pid: u32, wait: bool, reply: ReplyEmpty,
     ) {
-        let Ok(mode) = lock_mode(kind) else { return reply.error(Errno::EINVAL) };
+        let mode = lock_mode(kind);
         let lock = Lock { owner: owner.0, start, end, mode, pid };
         self.lock(req, LockRequest::new(req, inode.0, fh.0, lock), wait, reply);
     }
 
     fn flock(
-        &self, req: &Request, inode: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32,
-        wait: bool, reply: ReplyEmpty,
+        &self, req: &Request, inode: INodeNo, fh: FileHandle, owner: LockOwner, kind: LockType,
+        pid: u32, wait: bool, reply: ReplyEmpty,
     ) {
-        let Ok(mode) = lock_mode(kind) else { return reply.error(Errno::EINVAL) };
+        let mode = lock_mode(kind);
         let lock = Lock { owner: owner.0, start: 0, end: i64::MAX as u64, mode, pid };
         let request = LockRequest { is_flock: true, ..LockRequest::new(req, inode.0, fh.0, lock) };
         self.lock(req, request, wait, reply);
     }
 }
 
-fn file_type(mode: u32) -> Result<FileType, Errno> {
-    match mode & libc::S_IFMT {
-        libc::S_IFREG => Ok(FileType::RegularFile),
-        libc::S_IFIFO => Ok(FileType::NamedPipe),
-        libc::S_IFSOCK => Ok(FileType::Socket),
-        libc::S_IFCHR => Ok(FileType::CharDevice),
-        libc::S_IFBLK => Ok(FileType::BlockDevice),
-        _ => Err(Errno::EINVAL),
-    }
+fn bits(mode: Mode) -> u32 {
+    mode.bits().into()
 }
 
-fn lock_mode(kind: i32) -> Result<Option<RangeMode>, Errno> {
+fn lock_mode(kind: LockType) -> Option<RangeMode> {
     match kind {
-        libc::F_RDLCK => Ok(Some(RangeMode::Shared)),
-        libc::F_WRLCK => Ok(Some(RangeMode::Exclusive)),
-        libc::F_UNLCK => Ok(None),
-        _ => Err(Errno::EINVAL),
+        LockType::Read => Some(RangeMode::Shared),
+        LockType::Write => Some(RangeMode::Exclusive),
+        LockType::Unlock => None,
     }
 }

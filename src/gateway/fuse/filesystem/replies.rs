@@ -6,10 +6,10 @@ use crate::namespace::Namespace;
 use bytes::Bytes;
 use dfs_client::RangeMode;
 use dfs_client::limits::NAME_BYTES_MAX;
-use fuser::{Errno, FileHandle, Generation, StatxAttr};
+use fuser::{Errno, FileHandle, Generation, LockType, StatxAttr};
 use fuser::{ReplyAttr, ReplyCreate, ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry};
+use fuser::{ReplyCopyFileRange, ReplyWrite, ReplyXattr};
 use fuser::{ReplyDirectory, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx};
-use fuser::{ReplyWrite, ReplyXattr};
 use parking_lot::Mutex;
 use std::ffi::OsStr;
 use std::io::IoSlice;
@@ -87,7 +87,8 @@ reply!(ReplyData, Vec<Bytes>, |reply, parts| {
     reply.data_vectored(&Vec::from_iter(parts.iter().map(|it| IoSlice::new(it))));
 });
 reply!(ReplyWrite, u32, |reply, bytes| reply.written(bytes));
-reply!(ReplyLseek, i64, |reply, offset| reply.offset(offset));
+reply!(ReplyCopyFileRange, u64, |reply, bytes| reply.copied(bytes));
+reply!(ReplyLseek, u64, |reply, offset| reply.offset(offset));
 reply!(ReplyAttr, Attr, |reply, it| reply.attr(&it.ttl, &it.attr));
 
 reply!(ReplyStatx, Attr, |reply, it| {
@@ -107,9 +108,9 @@ reply!(ReplyStatfs, Statfs, |reply, it| {
 
 reply!(ReplyLock, Lock, |reply, lock| {
     let kind = match lock.mode {
-        Some(RangeMode::Shared) => libc::F_RDLCK,
-        Some(RangeMode::Exclusive) => libc::F_WRLCK,
-        None => libc::F_UNLCK,
+        Some(RangeMode::Shared) => LockType::Read,
+        Some(RangeMode::Exclusive) => LockType::Write,
+        None => LockType::Unlock,
     };
     reply.locked(lock.start, lock.end, kind, lock.pid);
 });
@@ -220,9 +221,7 @@ impl ReplyEntries {
             Some(Entries::Plus(reply)) => {
                 let attr_ttl = &entry.attr_ttl;
                 let entry_ttl = &entry.entry_ttl;
-                reply.add_with_ttls(
-                    attr.ino, offset, name, attr_ttl, entry_ttl, attr, generation,
-                )
+                reply.add_with_ttls(offset, name, attr_ttl, entry_ttl, attr, generation)
             }
             None => true,
         };

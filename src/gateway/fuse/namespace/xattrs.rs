@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dfs_client::access::AclKind;
 use dfs_client::types::{DfsPath, ReadLevel, Xattrs};
 use dfs_client::{AttrChanges, XattrChange};
-use fuser::Errno;
+use fuser::{Errno, XattrFlags};
 use std::ffi::OsStr;
 use std::sync::Arc;
 
@@ -52,22 +52,22 @@ impl Namespace {
         inode: u64,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
     ) -> Result<()> {
         if let Some(kind) = name.to_str().and_then(AclKind::of_xattr) {
             return self.set_acl(caller, inode, kind, Some(value)).await;
         }
 
         let name = supported(name.to_str().ok_or(Errno::EILSEQ)?)?.to_owned();
-        if flags & (libc::XATTR_CREATE | libc::XATTR_REPLACE) != 0 {
+        if flags.intersects(XattrFlags::XATTR_CREATE | XattrFlags::XATTR_REPLACE) {
             let known = self.inodes.fetch(self.inodes.id_to_change(inode)?).await;
             let known = known.map_err(|error| errno::report("setxattr", &error))?;
             let xattrs = self.xattrs_of("setxattr", &known.stat).await?;
             let exists = xattrs.0.contains_key(&name);
-            if exists && flags & libc::XATTR_CREATE != 0 {
+            if exists && flags.contains(XattrFlags::XATTR_CREATE) {
                 return Err(Errno::EEXIST);
             }
-            if !exists && flags & libc::XATTR_REPLACE != 0 {
+            if !exists && flags.contains(XattrFlags::XATTR_REPLACE) {
                 return Err(Errno::ENODATA);
             }
         }

@@ -312,8 +312,7 @@ fn config(options: &MountOptions) -> Config {
     config.mount_options = vec![
         // As in /etc/fstab, so that `mount -a` recognizes it.
         MountOption::FSName(format!("dfs:{}", options.root)),
-        // fuser passes `MountOption::Subtype` only to fusermount3, which root does not use.
-        MountOption::CUSTOM("subtype=dfs".into()),
+        MountOption::Subtype("dfs".into()),
         MountOption::NoAtime,
     ];
     let chosen = optional.into_iter().filter(|(is_chosen, _)| *is_chosen);

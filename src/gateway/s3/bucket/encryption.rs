@@ -17,6 +17,7 @@ pub(crate) async fn get_bucket_encryption(
             kms_master_key_id: None,
             sse_algorithm: algorithm.into(),
         }),
+        blocked_encryption_types: None,
         bucket_key_enabled: None,
     }];
     Ok(dto::GetBucketEncryptionOutput {
@@ -26,7 +27,8 @@ pub(crate) async fn get_bucket_encryption(
     })
 }
 
-/// `BucketKeyEnabled` is not stored: as in S3, it has no effect on `AES256`.
+/// `BucketKeyEnabled` is not stored: as in S3, it has no effect on `AES256`. Nor is
+/// `BlockedEncryptionTypes`, which can only name SSE-C: dfs always rejects that.
 pub(crate) async fn put_bucket_encryption(
     cx: Context,
     req: S3Request<dto::PutBucketEncryptionInput>,

@@ -91,6 +91,7 @@ fn bucket(name: Name, created: Timestamp) -> dto::Bucket {
     dto::Bucket {
         name: Some(name.into()),
         creation_date: Some(etag::time(created)),
+        bucket_arn: None,
         bucket_region: None,
     }
 }

@@ -270,10 +270,13 @@ impl Domains {
 
     /// Returns the bucket and the key of a request that s3s has not seen yet, if they are valid.
     pub(crate) fn path_of<B>(&self, request: &http::Request<B>) -> Option<S3Path> {
-        let host = request.headers().get("host");
-        let bucket = host.and_then(|host| self.bucket_in(host.to_str().ok()?));
+        let bucket = self.bucket_in_host(request.headers());
         let path = percent_encoding::percent_decode_str(request.uri().path());
         s3s::path::parse_virtual_hosted_style(bucket.as_deref(), &path.decode_utf8().ok()?).ok()
+    }
+
+    pub(super) fn bucket_in_host(&self, headers: &HeaderMap) -> Option<String> {
+        self.bucket_in(headers.get("host")?.to_str().ok()?)
     }
 
     fn bucket_in(&self, host: &str) -> Option<String> {

@@ -8,6 +8,7 @@
 //! - `query`, `signature`: the query string, and what a signature must cover.
 //! - `rewrite`: query names that stand for headers, and dates that s3s cannot parse.
 //! - `region`: signatures for the regions that s3s rejects.
+//! - `version_2`: signatures of version 2 with the dates that s3s rejects.
 //! - `form`: turns the upload of an HTML form into a PutObject.
 //! - `operations`, `headers`: what is implemented.
 //! - `anonymous`: requests without a signature.
@@ -29,6 +30,7 @@ mod received;
 mod region;
 mod rewrite;
 mod signature;
+mod version_2;
 mod xml;
 
 pub(crate) use anonymous::conceal;
@@ -41,4 +43,5 @@ pub(crate) use received::{admit, is_form};
 pub(crate) use region::RegionalSignature;
 pub(crate) use rewrite::{SecondPass, Verified};
 pub(crate) use signature::{claimed_key, is_version_2, take_session_token};
+pub(crate) use version_2::{has_version_2_header, replace_version_2_date};
 pub(crate) use xml::{bucket_tags, require_known_elements};

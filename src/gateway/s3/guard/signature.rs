@@ -8,6 +8,7 @@ use s3s::{S3Result, s3_error};
 use time::OffsetDateTime;
 
 use super::query::Query;
+use super::version_2::has_version_2_header;
 use crate::body::Payload;
 use crate::headers::conditions;
 
@@ -42,8 +43,7 @@ pub(crate) fn is_version_2(headers: &HeaderMap, uri: &Uri) -> bool {
 }
 
 fn has_version_2(headers: &HeaderMap, query: &Query<'_>) -> bool {
-    let header = headers.get(AUTHORIZATION);
-    query.has("Signature") || header.is_some_and(|it| it.as_bytes().starts_with(b"AWS "))
+    query.has("Signature") || has_version_2_header(headers)
 }
 
 /// Checks a request against the rules of the way in which it is signed, if it is.

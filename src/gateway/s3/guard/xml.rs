@@ -178,8 +178,8 @@ pub(super) fn reject_cdata(xml: &[u8]) -> S3Result<()> {
     Ok(())
 }
 
-/// Returns the tags in a body of CreateBucket that s3s has accepted. s3s skips them, as it does every
-/// element that it does not know. Fails with 501 at any other such element.
+/// Returns the tags in a body of CreateBucket that s3s has accepted. Fails with 501 at any element
+/// that dfs does not implement, which s3s would skip.
 pub(crate) fn bucket_tags(xml: &[u8]) -> S3Result<dto::TagSet> {
     let mut tags = dto::TagSet::new();
     if xml.is_empty() {

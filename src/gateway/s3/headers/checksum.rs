@@ -3,9 +3,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::HeaderMap;
-use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256};
+use s3s::crypto::{Checksum as _, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256, Sha512};
 use s3s::{S3Result, dto, s3_error};
-use sha2::{Digest as _, Sha512};
 
 use crate::error::not_implemented;
 
@@ -141,8 +140,7 @@ impl Checksum {
     }
 }
 
-/// Sets the field `checksum_ALGORITHM` of an output from an `Option<&Checksum>`. s3s has no field
-/// for SHA-512.
+/// Sets the field `checksum_ALGORITHM` of an output from an `Option<&Checksum>`.
 macro_rules! set_checksum {
     ($output:expr, $checksum:expr) => {{
         use $crate::headers::checksum::{Algorithm as A, Checksum as C};
@@ -155,7 +153,7 @@ macro_rules! set_checksum {
                 A::Crc64Nvme => $output.checksum_crc64nvme = text,
                 A::Sha1 => $output.checksum_sha1 = text,
                 A::Sha256 => $output.checksum_sha256 = text,
-                A::Sha512 => {}
+                A::Sha512 => $output.checksum_sha512 = text,
             }
         }
     }};

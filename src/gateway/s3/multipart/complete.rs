@@ -201,7 +201,9 @@ fn select(named: &[Named<'_>], stored: &[PartInfo]) -> S3Result<Vec<StoredPart>>
         let info = info.ok_or_else(|| invalid_part(part.number, "ETag"))?;
         let checksum = scheme::decode(&info.digests.checksum);
         let actual = checksum.as_ref().map(|sum| (sum.algorithm, sum.text()));
-        if claimed_checksums(part.xml).any(|claimed| Some(claimed) != actual) {
+        if claimed_checksums(part.xml).any(|claimed| Some(claimed) != actual)
+            || has_unsupported_checksum(part.xml)
+        {
             return Err(invalid_part(part.number, "checksum"));
         }
         Ok(StoredPart {
@@ -229,8 +231,20 @@ fn claimed_checksums(xml: &CompletedPart) -> impl Iterator<Item = (Algorithm, St
         (Algorithm::Crc64Nvme, xml.checksum_crc64nvme.clone()),
         (Algorithm::Sha1, xml.checksum_sha1.clone()),
         (Algorithm::Sha256, xml.checksum_sha256.clone()),
+        (Algorithm::Sha512, xml.checksum_sha512.clone()),
     ];
     (fields.into_iter()).filter_map(|(algorithm, text)| Some((algorithm, text?)))
+}
+
+/// No stored part has a checksum of these algorithms.
+fn has_unsupported_checksum(xml: &CompletedPart) -> bool {
+    let fields = [
+        &xml.checksum_md5,
+        &xml.checksum_xxhash3,
+        &xml.checksum_xxhash64,
+        &xml.checksum_xxhash128,
+    ];
+    fields.iter().any(|field| field.is_some())
 }
 
 /// Returns the scheme with which the upload was created, or else the one that verifies the checksum

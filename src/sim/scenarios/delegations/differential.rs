@@ -21,7 +21,7 @@ use dfs_core::types::{
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 
 const ROOT: &str = "/top/d";

@@ -17,7 +17,7 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, ETag, Precondition, ReadLevel};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

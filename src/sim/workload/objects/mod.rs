@@ -21,7 +21,7 @@ use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{Policy, Xattrs};
 use dfs_proto::NewKey;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use session::Session;
 use state::{BUCKET_DIR, KEYS, Objects};
 

@@ -9,7 +9,7 @@ use dfs_client::{Completion, MultipartRef, PartDigests};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{Precondition, Xattrs};
 use futures::stream;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 

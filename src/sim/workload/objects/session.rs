@@ -11,7 +11,7 @@ use dfs_client::{Client, Object, ObjectAttrs, ObjectTarget};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, ETag, FileInfo, Precondition, ReadLevel, S3Checksum, Xattrs};
 use futures::{TryStreamExt, stream};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 const LEVEL: ReadLevel = ReadLevel::Linearizable;

@@ -17,7 +17,7 @@ use dfs_core::types::{DfsPath, Policy, SnapshotOrigin};
 use model::{Existence, OUTSIDE, SharedModel, VOLUME};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The longest pause between two snapshots.
 const PAUSE_MAX_MS: u64 = 900;

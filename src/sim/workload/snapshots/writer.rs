@@ -16,7 +16,7 @@ use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Precondition, Replacement};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The longest pause between two changes. It is short, so that changes overlap with snapshots.
 const PAUSE_MAX_MS: u64 = 120;

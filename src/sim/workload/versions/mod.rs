@@ -29,7 +29,7 @@ use model::{Acknowledged, Model};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 

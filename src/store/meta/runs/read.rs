@@ -54,7 +54,7 @@ impl KvRead for RunReader {
             if !is_in_range || !visit(&lowest.key, lowest.block.value(lowest.at)) {
                 break;
             }
-            let visited = SmallVec::<[u8; 96]>::from_slice(&lowest.key);
+            let visited = SmallVec::<u8, 96>::from(&lowest.key[..]);
             for at in (0..cursors.len()).rev() {
                 if cursors[at].key[..] == visited[..] && !cursors[at].advance(engine, to)? {
                     cursors.remove(at);
@@ -125,8 +125,8 @@ pub(super) fn with_next_block<T>(
     mut read: impl FnMut(&[u8], &[u8]) -> T,
 ) -> Result<Option<T>> {
     let prefix = run.id.to_be_bytes();
-    let mut start = SmallVec::<[u8; 96]>::from_slice(&prefix);
-    start.extend_from_slice(from);
+    let mut start = SmallVec::<u8, 96>::from(&prefix[..]);
+    start.extend(from);
     let mut visit = |stored: Option<(&[u8], &[u8])>| {
         // A lost block can have held `from` only if that lies between two others.
         let is_inside = stored.is_some_and(|(last_key, bytes)| starts_by(last_key, bytes, from));
@@ -156,8 +156,8 @@ fn first_listed(
     before: Option<&[u8]>,
 ) -> Result<Option<Vec<u8>>> {
     let prefix = run.list_prefix();
-    let mut start = SmallVec::<[u8; 96]>::from_slice(&prefix);
-    start.extend_from_slice(from);
+    let mut start = SmallVec::<u8, 96>::from(&prefix[..]);
+    start.extend(from);
     let is_in_range = |key: &&[u8]| *key >= from && before.is_none_or(|before| *key < before);
     let mut found = None;
     engine.scan(&start, None, &mut |key, _| {

@@ -3,7 +3,7 @@
 use super::model::Call;
 use dfs_client::access::{Acl, AclEntry, AclKind, AclTag};
 use dfs_client::types::{Gid, Uid};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeSet;
 

@@ -19,7 +19,7 @@ use differences::INTENDED;
 use model::{Call, Case, Entry, Failure, Kind, Outcome, User};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
