@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # s3s does not escape a carriage return in XML, so clients read another key than the one listed.
 #
-# Version:   s3s 0.14.1.
+# Version:   s3s 0.17.0.
 # Expected:  the key "a\rb" is written as `a&#13;b`. XML 1.0 (section 2.11) has a parser replace a
 #            literal carriage return with a line feed.
 # Behaviour: it is written as it is. pyarrow, obstore and s5cmd, which do not ask for
@@ -25,7 +25,7 @@ rust-version = "1.100"
 [dependencies]
 async-trait = "0.1"
 http = "1"
-s3s = "=0.14.1"
+s3s = "=0.17.0"
 tokio = { version = "1", features = ["macros", "rt"] }
 TOML
 

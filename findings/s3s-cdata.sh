@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # s3s drops the text of a CDATA section, so DeleteObjects names another key than the client has sent.
 #
-# Version:   s3s 0.14.1.
+# Version:   s3s 0.17.0.
 # Expected:  `<Key>a<![CDATA[&b]]></Key>` is the key "a&b" (XML 1.0, section 2.7).
 # Behaviour: the section is skipped like a comment, without an error.
 # Output:
@@ -21,7 +21,7 @@ edition = "2024"
 rust-version = "1.100"
 
 [dependencies]
-s3s = "=0.14.1"
+s3s = "=0.17.0"
 TOML
 
 cat >"$work/src/main.rs" <<'RUST'

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # s3s does not split the attribute names of GetObjectAttributes, and quotes the ETag of its response.
 #
-# Version:   s3s 0.14.1.
+# Version:   s3s 0.17.0.
 # Expected:  `x-amz-object-attributes: ETag,ObjectSize`, as boto3 sends it, gives two names. The ETag
 #            of this one response has no quotes; ceph/s3-tests checks that.
 # Behaviour: the list has one element with a comma, and the ETag is always quoted.
@@ -25,7 +25,7 @@ rust-version = "1.100"
 [dependencies]
 async-trait = "0.1"
 http = "1"
-s3s = "=0.14.1"
+s3s = "=0.17.0"
 tokio = { version = "1", features = ["macros", "rt"] }
 TOML
 

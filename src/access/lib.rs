@@ -4,7 +4,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `principal`, `scope` | who asks, through which connection and with which credential |
+//! | `principal`, `facts`, `scope` | who asks, through which connection and with which credential |
 //! | `action` | what is asked |
 //! | `acl`, `permissions` | owners, mode bits and POSIX ACLs, as Linux evaluates them |
 //! | [`policy`] | the language of bucket policies |
@@ -24,6 +24,7 @@ mod action;
 mod bucket;
 mod decide;
 mod documents;
+mod facts;
 mod history;
 pub mod lifecycle;
 mod moves;
@@ -52,11 +53,12 @@ pub use documents::{
     CannedAcl, Document, DocumentKind, Documents, OWNER_ENFORCED, PublicAccessBlock, PublicObject,
     TAGS_XATTR,
 };
+pub use facts::{Facts, HeaderFact};
 pub use history::{HeldByAdmin, Superseded, mode_within};
 pub use moves::MoveEnd;
 pub use permissions::{Permissions, READ, SEARCH, SET_GID, STICKY, WRITE};
 pub use policy::SessionPolicy;
-pub use principal::{Facts, HeaderFact, LocalUser, Principal, Role, User};
+pub use principal::{LocalUser, Principal, Role, User};
 pub use scope::{KeyActions, Scope};
 pub use settings::{DirSettings, PolicyFields, SettingsStart, has_own_permissions};
 pub use target::{Ancestors, Details, Subject, Target, UnderPolicy};

@@ -69,6 +69,51 @@ pub enum DeviceStateJson {
     },
 }
 
+/// Starts a code flow.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = StartCode)]
+pub struct StartCodeJson {
+    /// Default: the only one.
+    pub provider: Option<String>,
+    /// Where the provider sends the browser afterwards. It must be registered there.
+    pub redirect_uri: String,
+}
+
+/// A code flow that waits for its user.
+#[derive(Serialize, ToSchema)]
+#[schema(as = CodeGrant)]
+pub struct CodeGrantJson {
+    pub provider: String,
+    /// Where to send the browser.
+    pub url: String,
+    /// Redeem a code only if it comes back with this `state`.
+    pub state: String,
+    /// A secret.
+    pub verifier: String,
+    pub nonce: String,
+}
+
+/// The code with which the browser has come back, and what the start of its flow had.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = RedeemCode)]
+pub struct RedeemCodeJson {
+    pub provider: String,
+    pub redirect_uri: String,
+    pub code: String,
+    pub verifier: String,
+    pub nonce: String,
+}
+
+/// A session. `/v1/whoami` says when it expires.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Session)]
+pub struct SessionJson {
+    /// Send it as `Authorization: Bearer TOKEN`.
+    pub token: String,
+}
+
 /// Returns DER as these documents have it.
 pub fn encode_der(der: &[u8]) -> String {
     base64::Engine::encode(&base64::engine::general_purpose::STANDARD, der)

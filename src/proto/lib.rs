@@ -147,8 +147,9 @@ pub use peer::bulk::{
 };
 pub use peer::checks::{CheckedChunks, CheckedRecords};
 pub use peer::fragments::{ChunkCheck, FragmentPlace, RelayReport};
+pub use peer::outgoing::OutgoingRaftMessage;
 pub use peer::range::RangeChange;
-pub use peer::{LogEnd, OutgoingRaftMessage, PeerRequest, PeerResponse, RaftMessage, SearchStep};
+pub use peer::{LogEnd, PeerRequest, PeerResponse, RaftMessage, SearchStep};
 pub use read::access::{
     AccessFor, AccessReport, Decision, PublicAction, PublicActions, TagsWithheld,
 };

@@ -15,6 +15,7 @@ pub(crate) mod bulk;
 pub(crate) mod checks;
 pub(crate) mod fragments;
 pub(crate) mod inspection;
+pub(crate) mod outgoing;
 pub(crate) mod range;
 
 use crate::admin::chunks::{ChunkResponse, LossQuery, NodeDamage};
@@ -40,7 +41,6 @@ use crate::read::info::FsckPart;
 use crate::sign_in::{IdentityId, IdentityInfo};
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::codec::segments::Segments;
 use dfs_core::error::Error;
 use dfs_core::limits::{HAVE_HASHES_MAX, RAFT_MESSAGES_MAX};
 use dfs_core::types::{
@@ -459,29 +459,6 @@ pub struct RaftMessage {
     pub group: GroupId,
     pub to: ReplicaId,
     pub bytes: Bytes,
-}
-
-/// A [`RaftMessage`] as its sender holds it, with log entries that were not copied.
-#[derive(Debug)]
-pub struct OutgoingRaftMessage {
-    pub group: GroupId,
-    pub to: ReplicaId,
-    pub encoded: Segments,
-}
-
-impl OutgoingRaftMessage {
-    /// Encodes a batch. `kind` is [`PeerRequest::Raft`] or [`PeerRequest::RaftHeartbeats`].
-    pub fn encode_all(kind: fn(Vec<RaftMessage>) -> PeerRequest, batch: Vec<Self>) -> Vec<Bytes> {
-        let (variant, _): (u32, usize) =
-            codec::with_encoded(&kind(Vec::new()), |it| codec::decode(it))
-                .expect("an empty batch is a variant number and a length");
-        let mut frame = Segments::encode(&(variant, batch.len()), &[]);
-        for message in batch {
-            frame.push(&(message.group, message.to));
-            frame.push_nested(&message.encoded);
-        }
-        frame.finish()
-    }
 }
 
 /// One shard's part in a search for something that the shard had at an [`crate::Origin`].

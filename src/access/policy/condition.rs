@@ -3,7 +3,7 @@
 use super::json::Parsed;
 use super::pattern::{Matcher, Pattern};
 use super::request::{Fact, Request};
-use crate::principal::HeaderFact;
+use crate::facts::HeaderFact;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::net::IpAddr;

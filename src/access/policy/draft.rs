@@ -145,8 +145,8 @@ fn items(value: &mut Value) -> &mut [Value] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::facts::Facts;
     use crate::policy::{Allows, Effect, NamedUser, Request, Resource, Values};
-    use crate::principal::Facts;
     use dfs_core::types::PolicyAction;
 
     fn draft(effect: &str, principal: &str, resource: &str) -> PolicyDraft {

@@ -1,6 +1,6 @@
 //! Pure: what a policy is asked.
 
-use crate::principal::Facts;
+use crate::facts::Facts;
 use dfs_core::types::{PolicyAction, RetentionMode, Timestamp, Uid};
 
 /// Asks whether any of some actions may be taken on one resource.

@@ -2,7 +2,7 @@
 
 use super::pattern::{Matcher, Pattern};
 use super::{Allows, Effect, Fact, NamedUser, Policy, Request, Resource, Values};
-use crate::principal::{Facts, HeaderFact};
+use crate::facts::{Facts, HeaderFact};
 use dfs_core::types::{PolicyAction, Uid};
 use serde_json::{Value, json};
 use std::sync::LazyLock;

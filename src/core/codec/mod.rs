@@ -10,13 +10,13 @@
 pub mod golden;
 pub mod segments;
 
-use postcard::{DecodeError, DeserializerError};
-use std::convert::Infallible;
 use crate::allowance::{ALLOWANCE, Allowance, charge, exceeded};
 use crate::error::{Code, Error, Result};
 use bytes::Bytes;
+use postcard::{DecodeError, DeserializerError};
 use serde::{Serialize, de::DeserializeOwned};
 use std::cell::RefCell;
+use std::convert::Infallible;
 
 /// Format version of everything that this build writes.
 pub const FORMAT: u8 = 2;

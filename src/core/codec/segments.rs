@@ -1,10 +1,10 @@
 //! Pure: encodes a message for a vectored write, so that its large byte strings are not copied.
 
-use std::convert::Infallible;
 use crate::codec::FORMAT;
 use bytes::Bytes;
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
+use std::convert::Infallible;
 
 /// A shorter byte string is copied, which costs less than a segment of its own.
 const SHARED_BYTES_MIN: usize = 16 << 10;

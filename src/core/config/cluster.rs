@@ -361,7 +361,10 @@ mod tests {
         for setting in Setting::ALL {
             let is_key = KEYS.iter().any(|(_, name, _)| *name == setting.name());
             let is_shared = setting.unit() == Unit::Boolean
-                || matches!(setting, Setting::LifecycleDay | Setting::ConversionRate | Setting::SessionMax);
+                || matches!(
+                    setting,
+                    Setting::LifecycleDay | Setting::ConversionRate | Setting::SessionMax
+                );
             assert_eq!(is_key, !is_shared);
             let default = setting.default_value();
             assert_eq!(setting.parse(&setting.format(default)), Ok(default));

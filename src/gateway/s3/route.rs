@@ -92,7 +92,9 @@ impl S3Route for Route {
             key.filter(|_| authorization.is_some_and(|it| it.as_bytes().starts_with(b"AWS4-")));
         let (body, media_type) = match extension {
             Extension::Sts => {
-                let xml = sts::serve(&self.access.0, key, &peer, &exchange, &mut request).await?;
+                let served = sts::serve(&self.access.0, key, &peer, &exchange.id, &mut request);
+                let (action, xml) = served.await?;
+                exchange.operation.get_or_init(|| action);
                 (xml.into(), "text/xml")
             }
             Extension::Listen(name) => {

@@ -18,7 +18,6 @@ use serde_json::json;
 use crate::context::Shared;
 use crate::error::{by_code, custom, not_implemented};
 use crate::events::whole_seconds;
-use crate::guard::Exchange;
 
 /// The path for `AWS_CONTAINER_CREDENTIALS_FULL_URI`. No bucket can have this name.
 pub(crate) const CONTAINER_PATH: &str = "/_dfs/credentials";
@@ -86,14 +85,15 @@ impl Parameters {
     }
 }
 
-/// Serves a request of STS, and returns the XML of its response. `key` has signed its headers.
+/// Serves a request of STS, and returns its action and the XML of its response. `key` has signed its
+/// headers.
 pub(crate) async fn serve(
     shared: &Shared,
     key: Option<Arc<AccessKey>>,
     peer: &Peer,
-    exchange: &Exchange,
+    id: &str,
     request: &mut S3Request<Body>,
-) -> S3Result<String> {
+) -> S3Result<(String, String)> {
     let body = request.input.store_all_limited(FORM_BYTES_MAX).await;
     let body = body
         .map_err(|_| invalid("the body is incomplete or too long, or contradicts its signature"))?;
@@ -131,12 +131,11 @@ pub(crate) async fn serve(
             return Err(custom("InvalidAction", StatusCode::BAD_REQUEST, why));
         }
     };
-    exchange.operation.get_or_init(|| action.clone());
-    let id = &exchange.id;
-    Ok(format!(
+    let xml = format!(
         "<{action}Response xmlns=\"{NAMESPACE}\"><{action}Result>{result}</{action}Result>\
          <ResponseMetadata><RequestId>{id}</RequestId></ResponseMetadata></{action}Response>"
-    ))
+    );
+    Ok((action, xml))
 }
 
 /// Gives an error of S3 the form that STS has. Clients would show it as "Unknown".

@@ -1,8 +1,8 @@
 //! Requests `/readyz` of the node on this machine, for a container that has no other HTTP client.
 
+use crate::tls::crypto_provider;
 use dfs_client::{Error, Result};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use crate::tls::crypto_provider;
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use std::io;

@@ -111,4 +111,3 @@ fn parse(certificate: &Path, key: &Path, [chain, secret]: &Contents) -> Result<T
 pub(crate) fn crypto_provider() -> rustls::crypto::CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
-

@@ -33,11 +33,7 @@ async fn valid_peers_are_admitted_and_identified() {
         r#"User {{ name: "alice", group: "staff", admin: false, serial: 77, expires: {expires:?} }}"#
     );
     for (tls, alpn, who) in [
-        (
-            &user,
-            ALPN_CLIENT,
-            alice.as_str(),
-        ),
+        (&user, ALPN_CLIENT, alice.as_str()),
         (&node, ALPN_CLIENT, "Node { id: NodeId(2), serial: 77 }"),
         (&node, ALPN_NODE, "Node { id: NodeId(2), serial: 77 }"),
         (&anonymous, ALPN_JOIN, "Anonymous"),

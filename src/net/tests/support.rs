@@ -65,7 +65,8 @@ pub const SERIAL: u64 = 77;
 /// Default validity period: start and end in days from now.
 pub const VALID: (i64, i64) = (-1, 30);
 /// When a certificate that is [`VALID`] expires.
-pub const EXPIRY: dfs_core::types::WallTime = dfs_core::types::WallTime((NOW + VALID.1 * DAY) * 1_000);
+pub const EXPIRY: dfs_core::types::WallTime =
+    dfs_core::types::WallTime((NOW + VALID.1 * DAY) * 1_000);
 
 impl Ca {
     pub fn new(cluster: u8) -> Ca {

@@ -264,11 +264,8 @@ impl Node {
                 request,
             } => {
                 let subject = Subject::parse(&subject)?;
-                let certificate = self
-                    .auth
-                    .renew_user_as_leader(&subject, identity, &request)
-                    .await?;
-                Ok(PeerResponse::Renewed(certificate))
+                let renewal = self.auth.renew_user_as_leader(&subject, identity, &request);
+                renewal.await.map(PeerResponse::Renewed)
             }
             PeerRequest::RepairStatus => {
                 Ok(PeerResponse::RepairStatus(self.repair.backfill_info()))

@@ -16,7 +16,7 @@ use dfs_core::types::{
 };
 use dfs_proto::EntryInfo;
 use rand::rngs::StdRng;
-use rand::{RngExt, Rng, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::AsyncWriteExt;
 
 /// The longest pause between two steps.

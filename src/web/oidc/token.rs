@@ -27,9 +27,9 @@ impl Keys {
     pub(super) fn of(set: &Value) -> Keys {
         let signing_key = |json: &Value| {
             let jwk: Jwk = serde_json::from_value(json.clone()).ok()?;
-            let is_unfit = matches!(jwk.algorithm, AlgorithmParameters::OctetKey(_))
+            let is_excluded = matches!(jwk.algorithm, AlgorithmParameters::OctetKey(_))
                 || jwk.common.public_key_use == Some(PublicKeyUse::Encryption);
-            let key = DecodingKey::from_jwk(&jwk).ok().filter(|_| !is_unfit)?;
+            let key = DecodingKey::from_jwk(&jwk).ok().filter(|_| !is_excluded)?;
             Some((jwk.common.key_id, key))
         };
         let all = set["keys"].as_array().into_iter().flatten();

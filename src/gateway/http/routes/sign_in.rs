@@ -12,57 +12,10 @@ use dfs_client::sign_in::{SignInRequest, SignInResponse};
 use dfs_client::types::SecretKey;
 use dfs_gateway_server::{Gateway, Peer, error_for_caller};
 use dfs_json::sign_in::{
-    DeviceGrantJson, DeviceStateJson, PollDeviceJson, SignInProvidersJson, StartDeviceJson,
-    decode_der, encode_der,
+    CodeGrantJson, DeviceGrantJson, DeviceStateJson, PollDeviceJson, RedeemCodeJson, SessionJson,
+    SignInProvidersJson, StartCodeJson, StartDeviceJson, decode_der, encode_der,
 };
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-/// Starts a code flow.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = StartCode)]
-pub(super) struct StartCodeJson {
-    /// Default: the only one.
-    provider: Option<String>,
-    /// Where the provider sends the browser afterwards. It must be registered there.
-    redirect_uri: String,
-}
-
-/// A code flow that waits for its user.
-#[derive(Serialize, ToSchema)]
-#[schema(as = CodeGrant)]
-pub(super) struct CodeGrantJson {
-    provider: String,
-    /// Where to send the browser.
-    url: String,
-    /// Redeem a code only if it comes back with this `state`.
-    state: String,
-    /// A secret.
-    verifier: String,
-    nonce: String,
-}
-
-/// The code with which the browser has come back, and what the start of its flow had.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(as = RedeemCode)]
-pub(super) struct RedeemCodeJson {
-    provider: String,
-    redirect_uri: String,
-    code: String,
-    verifier: String,
-    nonce: String,
-}
-
-/// A session. `/v1/whoami` says when it expires.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Session)]
-pub(super) struct SessionJson {
-    /// Send it as `Authorization: Bearer TOKEN`.
-    token: String,
-}
 
 /// List the providers through which users can sign in
 #[utoipa::path(

@@ -84,7 +84,10 @@ pub(crate) async fn create_bucket(
         return Err(error);
     }
     let location = Some(format!("/{name}"));
-    Ok(dto::CreateBucketOutput { location, bucket_arn: None })
+    Ok(dto::CreateBucketOutput {
+        location,
+        bucket_arn: None,
+    })
 }
 
 /// `private` does not undo a public ACL here, because rclone sends it before every upload.

@@ -52,11 +52,16 @@ fn standard_date(headers: &HeaderMap) -> Option<HeaderValue> {
 /// Returns the header `Authorization` with which a key signs a request.
 fn authorization(request: &HttpRequest, domains: &Domains, key: &Key) -> String {
     let query = Query::of(request.uri());
-    let pairs = Vec::from_iter(query.pairs().map(|(name, value)| (name.into(), value.into())));
+    let pairs = Vec::from_iter(
+        query
+            .pairs()
+            .map(|(name, value)| (name.into(), value.into())),
+    );
     // The guard has rejected any signed `x-amz-*` header that is not UTF-8.
-    let headers = Vec::from_iter(request.headers().iter().filter_map(|(name, value)| {
-        Some((name.as_str(), str::from_utf8(value.as_bytes()).ok()?))
-    }));
+    let headers =
+        Vec::from_iter(request.headers().iter().filter_map(|(name, value)| {
+            Some((name.as_str(), str::from_utf8(value.as_bytes()).ok()?))
+        }));
     let text = create_string_to_sign(
         Mode::HeaderAuth,
         request.method().as_str(),
@@ -65,5 +70,9 @@ fn authorization(request: &HttpRequest, domains: &Domains, key: &Key) -> String 
         &headers,
         domains.bucket_in_host(request.headers()).as_deref(),
     );
-    format!("AWS {}:{}", key.id(), calculate_signature(key.secret(), &text))
+    format!(
+        "AWS {}:{}",
+        key.id(),
+        calculate_signature(key.secret(), &text)
+    )
 }
