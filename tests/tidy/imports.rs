@@ -24,9 +24,11 @@ type Module = Vec<String>;
 /// For each entry of one folder, the other entries it imports, each with one example.
 type Graph = BTreeMap<String, BTreeMap<String, String>>;
 
-/// Treats each folder of `src/gateway/` as a crate of its own: `src/gateway-s3/`.
+/// Treats each folder of `src/gateway/` and `src/tools/` as a crate of its own: `src/gateway-s3/`,
+/// `src/scale/`.
 fn flatten(path: &str) -> String {
     path.replacen("src/gateway/", "src/gateway-", 1)
+        .replacen("src/tools/", "src/", 1)
 }
 
 fn module_of(path: &str) -> Module {
