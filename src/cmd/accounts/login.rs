@@ -32,7 +32,7 @@ dfs login 10.1.0.1:7440 --token \"$TOKEN\" --identity staging.dfs
 # Become the administrator on the machine of a node, without a quorum
 dfs login --data /var/lib/dfs";
 
-/// Log in to a cluster with a token or a company account, or from a node's data directory
+/// Log in with a token, a company account or a node's data directory
 ///
 /// Saves the new identity to the default location (or to the file given with --identity), so that
 /// later commands use this cluster. If that file holds an identity for another cluster or user, the

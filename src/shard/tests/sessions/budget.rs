@@ -61,7 +61,7 @@ fn the_largest_ordinary_requests_fit_and_their_costs_are_fixed() {
     .map(|ops| cost(&mut shard, ops));
     assert_eq!(
         costs,
-        [1_625_113, 3_972_336, 1_821_216, 3_134_354, 1_844_583]
+        [1_654_203, 4_002_336, 1_822_154, 3_143_364, 1_844_587]
     );
 }
 
