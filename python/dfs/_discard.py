@@ -80,7 +80,7 @@ def reject_failed_cache_file() -> None:
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         if frame.f_code.co_qualname == "LocalTempFile.close":
             cached = frame.f_locals["self"]
-        elif not frame.f_globals.get("__name__", "").startswith(("dfs.", "fsspec.")):
+        elif not frame.f_globals.get("__name__", "").startswith(("dfs.", "fsspec.", "contextlib")):
             break
     if cached is not None and _exits_failed_block(frame):
         cached.discard()

@@ -10,10 +10,10 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use dfs_client::Error;
 use dfs_client::limits::GIB;
+use fast_md5::Md5;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
-use s3s::crypto::{Checksum as _, Md5};
 use s3s::dto::StreamingBlob;
 use s3s::{S3Error, S3Result, TrailingHeaders, s3_error};
 

@@ -99,11 +99,7 @@ macro_rules! operations {
                 &self,
                 request: S3Request<dto::PutObjectInput>,
             ) -> S3Result<S3Response<dto::PutObjectOutput>> {
-                if guard::is_rename(&request.uri) {
-run(request, object::rename_object).await.map(S3Response::new)
-} else {
-run(request, object::put_object).await
-}
+                run(request, object::put_object).await
             }
         }
     };
@@ -151,6 +147,7 @@ operations! {
     list::list_objects(ListObjectsInput) -> ListObjectsOutput;
     list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output;
     object::copy_object(CopyObjectInput) -> CopyObjectOutput;
+    object::rename_object(RenameObjectInput) -> RenameObjectOutput;
     object::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
     object::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
     object::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;

@@ -204,7 +204,8 @@ impl Service {
             }
             if let Some(id) = id.filter(|_| guard::has_version_2_header(request.headers())) {
                 let key = access.key(id).await?;
-                guard::replace_version_2_date(&mut request, &self.domains, &key);
+                let bucket = self.domains.bucket_in_host(request.headers());
+                guard::replace_version_2_date(&mut request, bucket.as_deref(), &key);
             }
             self.dispatch(request, exchange).await
         };
@@ -286,15 +287,17 @@ fn preflight(cors: &Decision, exchange: &Exchange) -> S3Result<HttpResponse> {
     Err(custom("AccessForbidden", StatusCode::FORBIDDEN, text))
 }
 
-/// Returns an error with a message in place of one that s3s has sent without. aws-cli would print
-/// "Unknown" for it.
+/// Returns an error that says what to do in place of one that s3s has sent with AWS's general message.
 fn explain(response: &HttpResponse) -> Option<S3Error> {
     if response.status().is_success() {
         return None;
     }
     let xml = response.body().bytes()?;
-    let start = str::from_utf8(&xml).ok()?.strip_suffix("</Code></Error>")?;
+    let (start, rest) = str::from_utf8(&xml).ok()?.split_once("</Code><Message>")?;
     let code = S3ErrorCode::from_bytes(start.rsplit_once("<Code>")?.1.as_bytes())?;
+    if Some(rest.split_once("</Message>")?.0) != S3Error::new(code.clone()).message() {
+        return None;
+    }
     let text = match code {
         S3ErrorCode::SignatureDoesNotMatch => {
             "the signature is wrong; check the secret key, and that no proxy changes the host name \

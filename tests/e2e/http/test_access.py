@@ -7,14 +7,18 @@ import pytest
 from e2e.harness import Key
 
 
-def test_only_the_probes_and_the_document_need_no_key(cluster):
+def test_only_the_probes_the_document_and_signing_in_need_no_key(cluster):
     anonymous = {"authorization": None}
     paths = cluster.api("GET", "/openapi.json", headers=anonymous).json()["paths"]
     assert "/v1/files/{path}" in paths
     for template, methods in paths.items():
         for method in methods:
             response = cluster.api(method.upper(), re.sub(r"{\w+}", "1", template), headers=anonymous)
-            assert response.status == (200 if template in ("/healthz", "/readyz") else 401), template
+            if template in ("/healthz", "/readyz", "/v1/sso"):
+                assert response.status == 200, template
+            else:
+                # A step of signing in needs no key, but a body.
+                assert response.status == (400 if template.startswith("/v1/sso/") else 401), template
 
 
 def test_a_wrong_secret_looks_like_an_unknown_key(cluster):

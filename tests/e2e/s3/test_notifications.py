@@ -126,8 +126,10 @@ def test_a_webhook_learns_only_what_the_author_of_its_rules_may_list(cluster, re
 
     s3.delete_object(Bucket=bucket, Key="closed")
     cluster.dfs("rm", "-r", f"{top}/private")
+    assert shown(receiver.take(2)) == ["Delete closed", "Resync private/"]
+    # This event also stands for the changes that had not been read yet.
     s3.delete_bucket(Bucket=bucket)
-    assert shown(receiver.take(3)) == ["Delete closed", "Resync private/", "Resync "]
+    assert shown(receiver.take(1)) == ["Resync "]
     cluster.s3(key=other).create_bucket(Bucket=bucket)
     assert "QueueConfigurations" not in cluster.s3(key=other).get_bucket_notification_configuration(
         Bucket=bucket

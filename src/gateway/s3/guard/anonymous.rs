@@ -7,7 +7,6 @@ use http::{Method, Uri};
 use s3s::path::S3Path;
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
-use super::operations::is_rename;
 use super::query::Query;
 use crate::context::{Context, not_public};
 
@@ -26,7 +25,7 @@ pub(super) async fn precheck(
     let action = match cx.action {
         _ if method.is_safe() => return Ok(()),
         // The token of a rename belongs to an access key.
-        PolicyAction::PutObject if !is_rename(uri) => Action::Create,
+        PolicyAction::PutObject if !Query::of(uri).has("renameObject") => Action::Create,
         PolicyAction::AbortMultipartUpload => Action::AbortUpload,
         // These begin with a read of each key.
         PolicyAction::DeleteObject

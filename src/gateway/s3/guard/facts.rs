@@ -5,7 +5,6 @@ use dfs_client::types::PolicyAction;
 use dfs_gateway_server::Peer;
 use http::{HeaderMap, Uri};
 
-use super::operations::is_rename;
 use super::query::Query;
 use crate::context::copy_source;
 
@@ -26,9 +25,7 @@ pub(super) fn facts_of(operation: &str, peer: &Peer, uri: &Uri, headers: &Header
         };
         let applies = match operation {
             "CopyObject" => true,
-            "PutObject" | "CreateMultipartUpload" => {
-                fact != HeaderFact::MetadataDirective && !is_rename(uri)
-            }
+            "PutObject" | "CreateMultipartUpload" => fact != HeaderFact::MetadataDirective,
             "CreateBucket" | "PutBucketAcl" | "PutObjectAcl" => fact == HeaderFact::Acl,
             _ => false,
         };
@@ -59,6 +56,7 @@ pub(super) fn action_of(operation: &str) -> Option<PolicyAction> {
         "GetObject" | "HeadObject" => A::GetObject,
         "PutObject"
         | "CopyObject"
+        | "RenameObject"
         | "CreateMultipartUpload"
         | "UploadPart"
         | "UploadPartCopy"

@@ -275,7 +275,7 @@ impl Domains {
         s3s::path::parse_virtual_hosted_style(bucket.as_deref(), &path.decode_utf8().ok()?).ok()
     }
 
-    pub(super) fn bucket_in_host(&self, headers: &HeaderMap) -> Option<String> {
+    pub(crate) fn bucket_in_host(&self, headers: &HeaderMap) -> Option<String> {
         self.bucket_in(headers.get("host")?.to_str().ok()?)
     }
 

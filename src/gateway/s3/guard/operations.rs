@@ -19,9 +19,6 @@ const ACL_BYTES_MAX: usize = 16 << 10;
 /// The most bytes of any other XML without keys or parts: 50 tags of 384 escaped characters.
 const SETTINGS_BYTES_MAX: usize = 256 << 10;
 
-/// Selects RenameObject, which s3s takes for PutObject.
-const RENAME: &str = "renameObject";
-
 /// The query names of every operation: the SDKs' name for it, and those of presigned URLs.
 /// `response-*` affects only reads of objects, but Bun adds it to every URL.
 const COMMON: &str = "x-id AWSAccessKeyId Expires Signature X-Amz-Algorithm X-Amz-Credential \
@@ -94,7 +91,7 @@ fn query_names(operation: &str) -> Option<&'static str> {
         "GetObjectTagging" | "PutObjectTagging" | "DeleteObjectTagging" => "tagging versionId",
         "GetObjectRetention" | "PutObjectRetention" => "retention versionId",
         "GetObjectLegalHold" | "PutObjectLegalHold" => "legal-hold versionId",
-        "RenameObject" => RENAME,
+        "RenameObject" => "renameObject",
         "DeleteObject" => "versionId",
         "DeleteObjects" => "delete",
         "CreateMultipartUpload" => "uploads",
@@ -108,11 +105,6 @@ fn query_names(operation: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns whether a request that s3s takes for PutObject is RenameObject.
-pub(crate) fn is_rename(uri: &Uri) -> bool {
-    Query::of(uri).has(RENAME)
-}
-
 /// Fails with 501 unless the operation that s3s has chosen implements all that the request asks for,
 /// and with 400 if its body is too large.
 pub(super) fn check(
@@ -122,10 +114,6 @@ pub(super) fn check(
     headers: &HeaderMap,
 ) -> S3Result<()> {
     let query = Query::of(uri);
-    let operation = match operation {
-        "PutObject" if query.has(RENAME) => "RenameObject",
-        other => other,
-    };
     let known = query_names(operation).ok_or_else(|| not_implemented(operation))?;
     for (name, value) in query.pairs() {
         let mut known = known.split_whitespace().chain(COMMON.split_whitespace());
@@ -247,7 +235,7 @@ mod tests {
     #[test]
     fn a_query_name_must_belong_to_the_operation_that_would_run() {
         assert!(passes("PutObject", "/b/k?x-id=PutObject", &[]));
-        assert!(passes("PutObject", "/b/k?renameObject", &[]));
+        assert!(passes("RenameObject", "/b/k?renameObject", &[]));
         assert!(!passes("PutObject", "/b/k?annotation", &[]));
         assert!(!passes("PutObject", "/b/k?uploadId=1", &[]));
         assert!(!passes("CopyObject", "/b/k?renameObject", &[]));

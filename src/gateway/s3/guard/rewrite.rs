@@ -18,12 +18,14 @@ use super::signature;
 use crate::error::unencodable;
 
 /// The headers that s3s parses as dates. The operations read their text instead.
-const DATE_HEADERS: [&str; 5] = [
+const DATE_HEADERS: [&str; 7] = [
     "expires",
     "if-modified-since",
     "if-unmodified-since",
     "x-amz-copy-source-if-modified-since",
     "x-amz-copy-source-if-unmodified-since",
+    "x-amz-rename-source-if-modified-since",
+    "x-amz-rename-source-if-unmodified-since",
 ];
 /// The query name that s3s parses as a date.
 const DATE_QUERY: &str = "response-expires";

@@ -8,7 +8,6 @@ use s3s::{S3Result, s3_error};
 use time::OffsetDateTime;
 
 use super::query::Query;
-use super::version_2::has_version_2_header;
 use crate::body::Payload;
 use crate::headers::conditions;
 
@@ -40,6 +39,11 @@ pub(super) fn covers_query(headers: &HeaderMap, query: &Query<'_>) -> bool {
 /// Returns whether a request has a signature of version 2 in its headers or its query.
 pub(crate) fn is_version_2(headers: &HeaderMap, uri: &Uri) -> bool {
     has_version_2(headers, &Query::of(uri))
+}
+
+pub(crate) fn has_version_2_header(headers: &HeaderMap) -> bool {
+    let header = headers.get(AUTHORIZATION);
+    header.is_some_and(|it| it.as_bytes().starts_with(b"AWS "))
 }
 
 fn has_version_2(headers: &HeaderMap, query: &Query<'_>) -> bool {

@@ -12,30 +12,28 @@ use s3s::dto::TimestampFormat;
 use s3s_sigv2::{Mode, calculate_signature, create_string_to_sign};
 use subtle::ConstantTimeEq;
 
-use super::Domains;
 use super::query::Query;
 use crate::headers::conditions;
 
 const AMZ_DATE: &str = "x-amz-date";
 
-pub(crate) fn has_version_2_header(headers: &HeaderMap) -> bool {
-    let header = headers.get(AUTHORIZATION);
-    header.is_some_and(|it| it.as_bytes().starts_with(b"AWS "))
-}
-
 /// Moves the date of a request to `Date` and signs it again. If the key has not signed the request, only
-/// the date moves, so that s3s reports the wrong signature.
-pub(crate) fn replace_version_2_date(request: &mut HttpRequest, domains: &Domains, key: &Key) {
+/// the date moves, so that s3s reports the wrong signature. `host_bucket` is the bucket in the host name.
+pub(crate) fn replace_version_2_date(
+    request: &mut HttpRequest,
+    host_bucket: Option<&str>,
+    key: &Key,
+) {
     let Some(date) = standard_date(request.headers()) else {
         return;
     };
-    let expected = authorization(request, domains, key);
+    let expected = authorization(request, host_bucket, key);
     let headers = request.headers_mut();
     let is_right = headers[AUTHORIZATION].as_bytes().ct_eq(expected.as_bytes());
     headers.remove(AMZ_DATE);
     headers.insert(DATE, date);
     if is_right.into()
-        && let Ok(value) = authorization(request, domains, key).parse()
+        && let Ok(value) = authorization(request, host_bucket, key).parse()
     {
         request.headers_mut().insert(AUTHORIZATION, value);
     }
@@ -50,7 +48,7 @@ fn standard_date(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 /// Returns the header `Authorization` with which a key signs a request.
-fn authorization(request: &HttpRequest, domains: &Domains, key: &Key) -> String {
+fn authorization(request: &HttpRequest, host_bucket: Option<&str>, key: &Key) -> String {
     let query = Query::of(request.uri());
     let pairs = Vec::from_iter(
         query
@@ -68,7 +66,7 @@ fn authorization(request: &HttpRequest, domains: &Domains, key: &Key) -> String 
         request.uri().path(),
         Some(&pairs),
         &headers,
-        domains.bucket_in_host(request.headers()).as_deref(),
+        host_bucket,
     );
     format!(
         "AWS {}:{}",

@@ -6,7 +6,6 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use dfs_client::Setting;
 use dfs_gateway_server::Gateway;
 use http::{HeaderMap, HeaderValue, StatusCode};
-use s3s::crypto::{Checksum as _, Md5};
 use s3s::{HttpResponse, S3Result, s3_error};
 
 use crate::error::not_implemented;
@@ -137,7 +136,7 @@ fn is_customer_key_intact(headers: &HeaderMap) -> bool {
             .ok()
     };
     let sent = decoded("key").zip(decoded("key-md5"));
-    sent.is_some_and(|(key, md5)| md5 == Md5::checksum(&key))
+    sent.is_some_and(|(key, md5)| md5 == fast_md5::digest(&key))
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ use dfs_client::limits::{MIB, PARTS_MAX};
 use dfs_client::types::{MultipartUpload, S3Checksum, Xattrs};
 use dfs_client::{Code, Completion, Error, NewPublicAcl, PartInfo, Reason};
 use http::HeaderMap;
-use s3s::crypto::{Checksum as _, Md5};
 use s3s::dto::{self, CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart};
 use s3s::{S3Error, S3Request, S3Result, s3_error};
 
@@ -51,7 +50,7 @@ pub(crate) async fn complete_multipart_upload(
     )?;
     let md5s: Vec<[u8; 16]> = named.iter().map(|part| part.md5).collect();
     let content = S3Checksum {
-        md5: Md5::checksum(md5s.as_flattened()),
+        md5: fast_md5::digest(md5s.as_flattened()),
         parts: named.len() as u16,
     };
     let done = match commit(&cx, &target, &input, headers, &named, content).await? {

@@ -1,4 +1,4 @@
-//! RenameObject: the atomic rename of dfs. s3s does not know it, and parses it as PutObject.
+//! RenameObject: the atomic rename of dfs.
 
 use dfs_client::types::{Kind, Precondition, Replacement, Xattrs};
 use dfs_client::{Code, CopyRename, MultipartRef, Op, OpIds, OpState, Reason, VersioningReason};
@@ -15,8 +15,8 @@ const TOKEN_BYTES_MAX: usize = 64;
 
 pub(crate) async fn rename_object(
     cx: Context,
-    req: S3Request<dto::PutObjectInput>,
-) -> S3Result<dto::PutObjectOutput> {
+    req: S3Request<dto::RenameObjectInput>,
+) -> S3Result<dto::RenameObjectOutput> {
     let bucket = &req.input.bucket;
     let headers = &req.headers;
     let source = headers.get("x-amz-rename-source");
@@ -82,7 +82,7 @@ pub(crate) async fn rename_object(
         renamed = Box::pin(move_by_copy(&cx, &to, copy)).await;
     }
     match renamed {
-        Ok(()) => Ok(dto::PutObjectOutput::default()),
+        Ok(()) => Ok(dto::RenameObjectOutput::default()),
         Err(error) if error.path.as_deref() == Some(from.path.as_str()) => {
             Err(from.read_error(error))
         }

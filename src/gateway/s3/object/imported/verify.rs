@@ -7,8 +7,8 @@
 use dfs_client::limits::PARTS_MAX;
 use dfs_client::types::{S3Checksum, Xattrs};
 use dfs_client::{Error, ObjectAttrs, Result};
+use fast_md5::Md5;
 use http::HeaderMap;
-use s3s::crypto::{Checksum as _, Md5};
 
 use crate::headers::checksum::{Checksum, Hasher};
 use crate::headers::{etag, metadata};
@@ -149,7 +149,7 @@ impl Verifier {
         if etag.parts == 0 {
             return *md5s == etag.md5;
         }
-        Md5::checksum(md5s) == etag.md5
+        fast_md5::digest(md5s) == etag.md5
     }
 
     /// Returns the source's checksum if it is that of all bytes, or of the parts' checksums. Not all
