@@ -118,6 +118,7 @@ def test_a_webhook_learns_only_what_the_author_of_its_rules_may_list(cluster, re
 
     cluster.dfs("mkdir", f"{top}/private")
     cluster.dfs("chmod", "700", f"{top}/private")
+    cluster.dfs("put", "-", f"{top}/private/stays", input=b"secret")
     cluster.dfs("put", "-", f"{top}/private/hidden", input=b"secret")
     cluster.dfs("chmod", "600", f"{top}/private/hidden")
     cluster.dfs("mv", f"{top}/private/hidden", f"{top}/closed")
