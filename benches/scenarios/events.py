@@ -34,10 +34,16 @@ class Receiver:
         self.is_open, self.times = True, {}
         listener = socket.create_server(("127.0.0.1", 0), backlog=128)
         self.url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
-        loop = asyncio.new_event_loop()
-        loop.run_until_complete(asyncio.start_server(self._serve, sock=listener))
-        threading.Thread(target=loop.run_forever, daemon=True).start()
-        bench.callback(loop.call_soon_threadsafe, loop.stop)
+        ended = threading.Event()
+        thread = threading.Thread(target=asyncio.run, args=[self._listen(listener, ended)], daemon=True)
+        thread.start()
+        bench.callback(thread.join)
+        bench.callback(ended.set)
+
+    async def _listen(self, listener, ended):
+        server = await asyncio.start_server(self._serve, sock=listener)
+        await asyncio.to_thread(ended.wait)
+        server.close()
 
     async def _serve(self, reader, writer):
         try:
@@ -46,7 +52,7 @@ class Receiver:
                 if self.is_open and body:
                     self.times.setdefault(json.loads(body)["Key"], time.monotonic())
                 writer.write(b"HTTP/1.1 %d -\r\ncontent-length: 0\r\n\r\n" % (200 if self.is_open else 503))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except (asyncio.IncompleteReadError, asyncio.CancelledError, ConnectionError):
             writer.close()
 
 
