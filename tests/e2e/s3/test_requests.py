@@ -110,6 +110,15 @@ def test_version_2_must_sign_the_path_of_a_bucket_as_it_is_sent(cluster, bucket)
     assert get(path, f"{path}/").error == (403, "SignatureDoesNotMatch")
 
 
+@pytest.mark.parametrize("name", ["legal-hold", "retention", "renameObject", "encryption", "acl", "tagging"])
+def test_the_holder_of_a_url_of_version_2_cannot_choose_another_operation(cluster, bucket, name):
+    url = cluster.s3(signature_version="s3").generate_presigned_url(
+        "put_object", {"Bucket": bucket, "Key": "k"}
+    )
+    response = cluster.raw("PUT", f"{target_of(url)}&{name}", signed=False)
+    assert response.error == (403, "SignatureDoesNotMatch") or b"does not cover" in response.body
+
+
 @pytest.mark.parametrize("zone", ["GMT", "+0000"])
 @pytest.mark.parametrize("name", ["date", "x-amz-date"])
 def test_version_2_takes_each_date_that_clients_send(cluster, bucket, name, zone):

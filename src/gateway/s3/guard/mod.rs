@@ -8,7 +8,7 @@
 //! - `query`, `signature`: the query string, and what a signature must cover.
 //! - `rewrite`: query names that stand for headers, and dates that s3s cannot parse.
 //! - `region`: signatures for the regions that s3s rejects.
-//! - `version_2`: signatures of version 2 with the dates that s3s rejects.
+//! - `version_2`: the names that this version does not sign, and the dates that s3s rejects.
 //! - `form`: turns the upload of an HTML form into a PutObject.
 //! - `operations`, `headers`: what is implemented.
 //! - `anonymous`: requests without a signature.

@@ -28,7 +28,7 @@ const COMMON: &str = "x-id AWSAccessKeyId Expires Signature X-Amz-Algorithm X-Am
     response-content-type response-expires";
 
 /// The query names with which S3 or MinIO selects another operation, or another thing to read.
-const SUBRESOURCES: &str = "abac accelerate acl analytics annotation attributes cors delete \
+pub(super) const SUBRESOURCES: &str = "abac accelerate acl analytics annotation attributes cors delete \
     encryption intelligent-tiering inventory legal-hold lifecycle list-type location logging \
     metadataConfiguration metadataInventoryTable metadataJournalTable metadataTable metrics \
     notification object-lock ownershipControls partNumber policy policyStatus publicAccessBlock \

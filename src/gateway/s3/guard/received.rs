@@ -16,7 +16,7 @@ use super::chunks::Chunks;
 use super::exchange::Exchange;
 use super::query::Query;
 use super::xml::XmlChecks;
-use super::{operations, rewrite, signature};
+use super::{operations, rewrite, signature, version_2};
 use crate::body::Payload;
 
 /// The most bytes of a body without a length. s3s needs the length before it checks the signature,
@@ -42,6 +42,9 @@ pub(crate) async fn admit(
     let query = Query::of(&head.uri);
     query.require_unique(|name| operations::is_ignored(&head.method, name))?;
     signature::check(&head.headers, &query, now_seconds)?;
+    if signature::has_version_2(&head.headers, &query) {
+        version_2::require_signed_operation(&query)?;
+    }
 
     let payload = Payload::of(&head.headers);
     let checks = match rewrite::plan(&head.headers, &query)? {

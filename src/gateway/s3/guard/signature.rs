@@ -17,14 +17,6 @@ const PRESIGNED_SECONDS_MAX: u32 = 7 * 24 * 3_600;
 /// How far the date of a signed request may be from this node's clock, as in AWS.
 const SKEW_SECONDS_MAX: u64 = 15 * 60;
 
-/// The settings of a bucket whose names version 2 does not sign. The holder of a URL could add one.
-const UNSIGNED_IN_V2: [&str; 4] = [
-    "encryption",
-    "ownershipControls",
-    "policyStatus",
-    "publicAccessBlock",
-];
-
 /// The CRC32 of no bytes. The SDK for JavaScript adds it to a presigned URL, because it has no body
 /// at that time.
 pub(super) const EMPTY_CRC32: &str = "AAAAAA==";
@@ -46,7 +38,7 @@ pub(crate) fn has_version_2_header(headers: &HeaderMap) -> bool {
     header.is_some_and(|it| it.as_bytes().starts_with(b"AWS "))
 }
 
-fn has_version_2(headers: &HeaderMap, query: &Query<'_>) -> bool {
+pub(super) fn has_version_2(headers: &HeaderMap, query: &Query<'_>) -> bool {
     query.has("Signature") || has_version_2_header(headers)
 }
 
@@ -59,14 +51,6 @@ pub(super) fn check(headers: &HeaderMap, query: &Query<'_>, now_seconds: i64) ->
         return Err(s3_error!(
             InvalidArgument,
             "the request has several signatures; sign either the URL or the headers"
-        ));
-    }
-    if has_version_2(headers, query)
-        && let Some(name) = UNSIGNED_IN_V2.iter().find(|name| query.has(name))
-    {
-        return Err(s3_error!(
-            InvalidRequest,
-            "signature version 2 does not cover `?{name}`; use AWS4-HMAC-SHA256"
         ));
     }
     for (name, value) in headers {
@@ -236,12 +220,6 @@ mod tests {
         let at = |date| outcome("/", &[("authorization", "AWS a:s"), ("date", date)]);
         assert_eq!(at("Thu, 01 Jan 1970 00:15:00 +0000"), "ok");
         assert_eq!(at("Thu, 01 Jan 1970 00:15:01 GMT"), "RequestTimeTooSkewed");
-    }
-
-    #[test]
-    fn version_2_reaches_only_the_settings_that_it_signs() {
-        assert_eq!(outcome("/b?Signature=s&cors", &[]), "ok");
-        assert_eq!(outcome("/b?Signature=s&encryption", &[]), "InvalidRequest");
     }
 
     #[test]

@@ -1,21 +1,42 @@
-//! Serves the signatures of version 2 whose date s3s rejects. It accepts only `GMT` in `Date`, and only
-//! the format of version 4 in `x-amz-date`. s3cmd sends neither; see `findings/s3s-sigv2-amz-date.sh`.
+//! Signatures of version 2: what they cannot cover, and the dates that s3s rejects.
 //!
-//! So a right signature is replaced by the same key's signature for the same time in `Date`. Nothing here
-//! rejects a request: a wrong signature stays, and s3s verifies whatever it gets.
+//! s3s accepts only `GMT` in `Date`, and only the format of version 4 in `x-amz-date`. s3cmd sends neither;
+//! see `findings/s3s-sigv2-amz-date.sh`. So a right signature is replaced by the same key's signature for the
+//! same time in `Date`. A wrong signature stays, and s3s verifies whatever it gets.
 
 use dfs_gateway_server::Key;
 use http::header::{AUTHORIZATION, DATE};
 use http::{HeaderMap, HeaderValue};
-use s3s::HttpRequest;
 use s3s::dto::TimestampFormat;
+use s3s::{HttpRequest, S3Result, s3_error};
 use s3s_sigv2::{Mode, calculate_signature, create_string_to_sign};
 use subtle::ConstantTimeEq;
 
+use super::operations::SUBRESOURCES;
 use super::query::Query;
 use crate::headers::conditions;
 
 const AMZ_DATE: &str = "x-amz-date";
+
+/// Rejects a query name that selects an operation and is not signed. The holder of a URL could add it.
+pub(super) fn require_signed_operation(query: &Query<'_>) -> S3Result<()> {
+    let is_signed = |name: &str| {
+        let pair = [(name.to_owned(), String::new())];
+        create_string_to_sign(Mode::PresignedUrl, "GET", "/", Some(&pair), &[], None)
+            .ends_with(name)
+    };
+    // Both versions of the listing need the same permission.
+    let mut names = SUBRESOURCES
+        .split_whitespace()
+        .filter(|name| *name != "list-type");
+    match names.find(|name| query.has(name) && !is_signed(name)) {
+        None => Ok(()),
+        Some(name) => Err(s3_error!(
+            InvalidRequest,
+            "signature version 2 does not cover `?{name}`; use AWS4-HMAC-SHA256"
+        )),
+    }
+}
 
 /// Moves the date of a request to `Date` and signs it again. If the key has not signed the request, only
 /// the date moves, so that s3s reports the wrong signature. `host_bucket` is the bucket in the host name.
@@ -73,4 +94,23 @@ fn authorization(request: &HttpRequest, host_bucket: Option<&str>, key: &Key) ->
         key.id(),
         calculate_signature(key.secret(), &text)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signature_reaches_only_the_operations_that_it_covers() {
+        let passes = |query: &str| {
+            let uri = format!("/b/k?{query}").parse().unwrap();
+            require_signed_operation(&Query::of(&uri)).is_ok()
+        };
+        for query in ["cors", "tagging", "uploadId=1&partNumber=1", "list-type=2"] {
+            assert!(passes(query), "{query}");
+        }
+        for query in ["encryption", "legal-hold", "retention", "renameObject"] {
+            assert!(!passes(query), "{query}");
+        }
+    }
 }
