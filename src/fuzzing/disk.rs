@@ -216,7 +216,7 @@ async fn chunk_store(env: Env, handles: &SimHandles) -> Option<Arc<ChunkStore>> 
 /// checksum check.
 fn with_checksums(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    for header in bytes.chunks_exact_mut(64) {
+    for header in bytes.as_chunks_mut::<64>().0 {
         if header.starts_with(b"\x89dfs") {
             let checksum = crc32c::crc32c(&header[..60]);
             header[60..].copy_from_slice(&checksum.to_le_bytes());

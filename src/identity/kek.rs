@@ -191,7 +191,7 @@ fn parse_hex_key(text: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
     if text.len() != 2 * KEY_BYTES {
         return None;
     }
-    for (byte, pair) in key.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
+    for (byte, pair) in key.iter_mut().zip(text.as_bytes().as_chunks::<2>().0) {
         for digit in pair {
             let value = char::from(*digit).to_digit(16)?;
             *byte = (*byte << 4) | u8::try_from(value).ok()?;

@@ -42,8 +42,8 @@ impl AccessKeyCipher {
         let (id, secret) = rest.split_at(ID_BYTES);
         SealedSession {
             id: format!("DFT{}", hex(id)[..ID_DIGITS].to_ascii_uppercase()),
-            secret: SecretKey::new(&hex(secret)),
-            token: SecretKey::new(&URL_SAFE_NO_PAD.encode([body, tag].concat())),
+            secret: SecretKey::new(hex(secret)),
+            token: SecretKey::new(URL_SAFE_NO_PAD.encode([body, tag].concat())),
         }
     }
 

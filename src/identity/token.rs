@@ -146,7 +146,7 @@ fn decode_hex(digits: &str) -> Result<Zeroizing<[u8; TOKEN_BYTES]>> {
         return Err(bad_token(why));
     }
     let mut bytes = Zeroizing::new([0; TOKEN_BYTES]);
-    for (byte, pair) in bytes.iter_mut().zip(digits.as_bytes().chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(digits.as_bytes().as_chunks::<2>().0) {
         *byte = pair.iter().fold(0, |byte, digit| {
             let value = char::from(*digit).to_digit(16).unwrap_or_default();
             (byte << 4) | u8::try_from(value).unwrap_or_default()

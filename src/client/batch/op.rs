@@ -292,7 +292,7 @@ fn tree_order(one: &DfsPath, other: &DfsPath) -> Ordering {
     const BLOCK: usize = 32;
     let one = one.as_str().as_bytes();
     let other = other.as_str().as_bytes();
-    let blocks = one.chunks_exact(BLOCK).zip(other.chunks_exact(BLOCK));
+    let blocks = std::iter::zip(one.as_chunks::<BLOCK>().0, other.as_chunks::<BLOCK>().0);
     let same = blocks.take_while(|(one, other)| one == other).count() * BLOCK;
     let rank = |byte: &u8| if *byte == b'/' { 0 } else { *byte };
     Iterator::cmp(one[same..].iter().map(rank), other[same..].iter().map(rank))

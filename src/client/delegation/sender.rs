@@ -60,6 +60,7 @@ impl Holder {
 
     /// Repeats a batch until its outcome is known or the client has given it up, and returns the output
     /// of each change. Its numbers apply it once, also after its operation id has expired.
+    #[expect(clippy::result_large_err, reason = "returned once for a whole batch")]
     async fn send_batch(&self, batch: &[QueuedChange]) -> Result<Vec<OpOutput>, Rejected> {
         let mut may_have_happened = false;
         loop {

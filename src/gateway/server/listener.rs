@@ -112,7 +112,7 @@ impl Listener {
         stopping: &CancellationToken,
     ) {
         let open = Arc::new(Open::default());
-        for number in 0u64.. {
+        for number in 0..u64::MAX {
             let (socket, remote) = match self.socket.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,

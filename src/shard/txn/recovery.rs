@@ -160,7 +160,7 @@ fn relink(
     ensure_no_intent_below(batch, batch.header().root)?;
     let was_removed = matches!(attach_state(batch)?, AttachState::Detached);
     let link = own_link(batch)?.ok_or(OUTDATED)?;
-    if Some(link).filter(|_| !was_removed) != *from {
+    if (!was_removed).then_some(link) != *from {
         return reject(OUTDATED);
     }
     if to.as_ref().is_some_and(|to| to.range_step().is_none()) {

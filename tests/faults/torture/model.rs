@@ -17,7 +17,9 @@ pub fn content(seed: u64) -> Vec<u8> {
     let mut content = bytes(seed, SIZES[(seed % SIZES.len() as u64) as usize]);
     if seed.is_multiple_of(2) {
         content
-            .chunks_exact_mut(256)
+            .as_chunks_mut::<256>()
+            .0
+            .iter_mut()
             .for_each(|block| block[128..].fill(0));
     }
     content

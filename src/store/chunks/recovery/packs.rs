@@ -234,7 +234,8 @@ async fn read_tombstones(
         bytes::Bytes::new()
     });
     let mut used = 0;
-    for (index, slot) in bytes.chunks_exact(TOMBSTONE_BYTES as usize).enumerate() {
+    let (slots, _) = bytes.as_chunks::<{ TOMBSTONE_BYTES as usize }>();
+    for (index, slot) in slots.iter().enumerate() {
         match Tombstone::decode(slot, pack) {
             Tombstone::Free => continue,
             Tombstone::Record(offset) => {

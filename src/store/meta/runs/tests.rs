@@ -234,7 +234,7 @@ fn a_flipped_bit_in_a_key_of_lmdb_fails_reads_but_never_returns_an_old_value() {
     let dir = tempfile::tempdir().unwrap();
     let engine = LmdbEngine::open(dir.path(), 1 << 30).unwrap();
     let keys = Vec::from_iter((1_000..1_200).map(|n| key(1, 2, n)));
-    for age in [b'o', b'n'] {
+    for age in *b"on" {
         let record = |key: &Vec<u8>| (key.clone(), Some(vec![age; 500]));
         write(&engine, &keys.iter().map(record).collect());
     }
