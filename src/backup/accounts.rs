@@ -90,6 +90,10 @@ pub fn restore_accounts<'a>(
         for user in &wanted.users {
             restore_user(client, user, wanted, &present).await?;
         }
+        // These come last, because the group of a bound user takes no new users.
+        for user in &wanted.users {
+            restore_binding(client, user, &present).await?;
+        }
         let mut rejected = Vec::new();
         for (name, value) in &wanted.settings {
             if restore_setting(client, name, value).await.is_err() {
@@ -319,8 +323,7 @@ async fn restore_user(
         };
         client.admin().call(disable).await?;
     }
-    let is_bound = existing.is_some_and(|other| other.account.is_some());
-    if is_bound {
+    if existing.is_some_and(|other| other.account.is_some()) {
         groups.clear();
     }
     let change = UserChange {
@@ -331,7 +334,19 @@ async fn restore_user(
         ..UserChange::default()
     };
     client.admin().call(admin::SetUser(change)).await?;
-    if let Some((issuer, subject)) = user.account.clone().filter(|_| !is_bound) {
+    Ok(())
+}
+
+/// Binds a restored user to the account of a provider, unless the cluster has removed or bound that user.
+async fn restore_binding(
+    client: &Client,
+    user: &BackupUser,
+    present: &BackupAccounts,
+) -> Result<()> {
+    let existing = present.users.iter().find(|other| other.uid == user.uid);
+    let is_settled = user.removed || existing.is_some_and(|it| it.removed || it.account.is_some());
+    if let Some((issuer, subject)) = user.account.clone().filter(|_| !is_settled) {
+        let name = user.name.clone();
         let binding = Binding {
             issuer,
             subject,

@@ -17,9 +17,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) const ADMIN: &str = "admin";
 /// The uid of the first administrator, to whom automatic splits and merges are attributed.
 pub(crate) const ADMIN_UID: Uid = Uid(0);
-/// The group whose members may configure Object Lock in their own directories.
-pub(crate) const OBJECT_LOCK_GROUP: &str = "object-lock";
-
 /// The caller of a request: the user that its certificate names, with the ids that the cluster view
 /// has for that user. `Cluster::identify` builds it.
 #[derive(Clone, Debug)]
@@ -171,6 +168,15 @@ impl Caller {
         }
         let error = Error::new(Code::Denied, format!("only an administrator may {what}"));
         Err(error.hint("use an administrator's identity"))
+    }
+
+    /// Fails with `denied` for a credential that soon expires. It must not get one that lasts longer.
+    pub fn ensure_lasting(&self, what: &str) -> Result<()> {
+        if self.short_lived_until.is_none() {
+            return Ok(());
+        }
+        let why = format!("a session or a sign-in through a provider cannot {what}");
+        Err(Error::new(Code::Denied, why).hint("use a local administrator's identity"))
     }
 }
 

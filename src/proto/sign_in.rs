@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::RangeInclusive;
 
+/// The group whose members may configure Object Lock in their own directories.
+pub const OBJECT_LOCK_GROUP: &str = "object-lock";
+
 /// Names one login of a user, on one device. It is the upper 40 bits of the serial number of each of its
 /// certificates, so it lasts through renewals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

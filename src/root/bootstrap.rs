@@ -106,6 +106,7 @@ fn first_administrator(name: &str) -> (UserRecord, GroupAccount) {
         UserRecord {
             account,
             certificates: 1,
+            confirmed_at: WallTime(0),
         },
         group,
     )

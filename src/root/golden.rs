@@ -83,6 +83,7 @@ fn account_encoding_is_stable() {
         &UserRecord {
             account,
             certificates: 2,
+            confirmed_at: WallTime(3),
         },
     );
     let group = GroupAccount {

@@ -146,6 +146,9 @@ pub struct UserRecord {
     pub account: UserAccount,
     /// Number of certificates issued.
     pub certificates: u64,
+    /// When a provider has issued the newest claims about the user; 0: never. It is not in the view, because
+    /// it changes with every renewal.
+    pub confirmed_at: WallTime,
 }
 
 /// One login of a user.

@@ -8,7 +8,7 @@ use crate::records::{
     EPOCHS, NODES, TICKET_KEYS, TicketKey, USER_GROUPS, UserRecord, encoded, key, user_key,
 };
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{ClusterIncarnation, NodeId};
+use dfs_core::types::{ClusterIncarnation, NodeId, WallTime};
 use dfs_proto::ca::CaState;
 use dfs_proto::{ClusterView, NodeState};
 
@@ -103,7 +103,8 @@ impl RootBatch<'_> {
             let known = read::user(self.view, &account.name)?;
             let record = UserRecord {
                 account: account.clone(),
-                certificates: known.map_or(0, |known| known.certificates),
+                certificates: known.as_ref().map_or(0, |it| it.certificates),
+                confirmed_at: known.map_or(WallTime(0), |it| it.confirmed_at),
             };
             self.put(user_key(&account.name), encoded(&record));
         }

@@ -61,6 +61,10 @@ impl Delivery {
     /// Runs until the bucket is gone. The dispatcher drops it once its epoch is outdated.
     pub(crate) async fn run(mut self) {
         while let Err(error) = self.follow_bucket().await {
+            // Its author may be gone, and no user can remove the rules of a missing bucket.
+            if self.has_bucket().await == Ok(false) && self.end().await.is_ok() {
+                return;
+            }
             self.pause_after(format!("cannot read the changes: {}", error.message))
                 .await;
         }
@@ -81,7 +85,7 @@ impl Delivery {
             }
             // The new watch starts first, so that the receiver's listing leaves nothing out.
             watch = self.watch(&client, None).await;
-            let exists = self.has_bucket(&client).await?;
+            let exists = self.has_bucket().await?;
             if let (true, Err(error)) = (exists, &watch) {
                 return Err(error.clone());
             }
@@ -89,11 +93,7 @@ impl Delivery {
             self.deliver(vec![Event::resync(String::new(), now.into())])
                 .await;
             if !exists {
-                let Subscription { key, epoch, .. } = self.subscription.clone();
-                return self
-                    .host
-                    .change(SubscriptionChange::End { key, epoch })
-                    .await;
+                return self.end().await;
             }
             tracing::warn!(bucket = %self.subscription.path, webhook = self.subscription.key.webhook, cause = end.message, "a webhook has missed events");
             self.progress.last_gap = Some(now);
@@ -230,8 +230,15 @@ impl Delivery {
         client.fs().watch(&self.subscription.path, options).await
     }
 
+    async fn end(&self) -> Result<()> {
+        let Subscription { key, epoch, .. } = self.subscription.clone();
+        let change = SubscriptionChange::End { key, epoch };
+        self.host.change(change).await
+    }
+
     /// Returns whether the path still leads to the directory that has subscribed.
-    async fn has_bucket(&self, client: &Client) -> Result<bool> {
+    async fn has_bucket(&self) -> Result<bool> {
+        let client = self.host.own_client().await?;
         match client
             .fs()
             .stat(&self.subscription.path, ReadLevel::Linearizable)

@@ -18,6 +18,9 @@ pub trait Host: Send + Sync + 'static {
     /// Has the root group apply a change. Fails with `conflict` if its epoch is outdated.
     fn change(&self, change: SubscriptionChange) -> BoxFuture<'_, Result<()>>;
 
+    /// Returns the node's own client. It only looks whether a bucket still exists.
+    fn own_client(&self) -> BoxFuture<'_, Result<Client>>;
+
     /// Returns a client that reads a subscription's bucket with the rights of its author.
     fn client<'a>(&'a self, subscription: &'a Subscription) -> BoxFuture<'a, Result<Client>>;
 }

@@ -106,11 +106,12 @@ impl Client {
         new: NewUser,
         with_home: bool,
     ) -> Result<(UserInfo, Option<DfsPath>)> {
-        // An existing user gets a home whatever the user's groups are.
+        // An existing user gets a home whatever the user's groups are. A provider's user needs the uid too.
         let mut known = None;
         if with_home && new.uid.is_none() && new.groups.is_empty() {
             let mut users = self.admin().call(call::Users).await?.into_iter();
-            known = users.find(|user| user.name == new.name && !user.revoked);
+            known =
+                users.find(|user| user.name == new.name && !user.revoked && user.binding.is_none());
         }
         let user = match known {
             Some(user) => user,

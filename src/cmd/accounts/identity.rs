@@ -70,7 +70,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
                 ([], None) => {
                     let error = Error::not_found(format!("no identity {id} is listed"));
                     return Err(error
-                        .hint("see `dfs identity ls`, or name its --user")
+                        .hint(
+                            "it may be revoked already; see `dfs identity ls`, or name its --user",
+                        )
                         .into());
                 }
                 _ => {

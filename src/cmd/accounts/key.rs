@@ -181,6 +181,9 @@ async fn create(args: Create, cx: &Context) -> Outcome {
     let id = &key.id;
     let secret = secret.expose();
     (cx.out).line(format_args!("access key: {id}\nsecret key: {secret}"))?;
+    if let Some(end) = key.scope.expires {
+        (cx.out).line(format_args!("expires:    {}", dfs_json::Time::exact(end)))?;
+    }
     cx.advise("save the secret key now; it is not shown again")
 }
 

@@ -57,8 +57,8 @@ enum Verb {
 
 /// Add an OpenID Connect provider, or replace all settings of one
 ///
-/// Only accounts that --map-group, --admin-group or --allow admits can sign in. A change of those holds
-/// for each user from the next sign-in or renewal on.
+/// Only accounts that --map-group, --admin-group or --allow admits can sign in. A group or role that
+/// is no longer mapped is taken away at once, and others are given at the next sign-in or renewal.
 #[derive(clap::Args)]
 #[command(after_help = SET_EXAMPLES)]
 #[command(group(clap::ArgGroup::new("admitted").required(true).multiple(true)))]
@@ -77,7 +77,7 @@ struct Set {
     /// Also accept the tokens of jobs for this audience; may be repeated
     #[arg(long, value_name = "TEXT")]
     audience: Vec<String>,
-    /// The scopes to ask for. Without offline_access, most providers renew no sign-in
+    /// The scopes to ask for, beside openid. Without offline_access, most providers renew no sign-in
     #[arg(
         long,
         value_name = "LIST",
@@ -88,7 +88,8 @@ struct Set {
     /// The claim that names a new user; if a token lacks it, `sub` does
     #[arg(long, value_name = "CLAIM", default_value = "preferred_username")]
     name_claim: String,
-    /// Put this before the name of each new user
+    /// Put this before the name of each new user (default: `NAME-`). Make it empty only if users
+    /// cannot choose their names at the provider
     #[arg(long, value_name = "TEXT")]
     name_prefix: Option<String>,
     /// The claim that lists an account's groups; dots lead into objects
@@ -140,12 +141,16 @@ pub(super) async fn find(client: &Client, name: Option<&str>) -> Result<Provider
     Err(error.hint("`dfs sso ls` lists them"))
 }
 
-async fn provider_of(args: Set, cx: &Context) -> Result<Provider> {
+async fn provider_of(mut args: Set, cx: &Context) -> Result<Provider> {
+    if !args.scopes.iter().any(|scope| scope == "openid") {
+        args.scopes.insert(0, "openid".to_owned());
+    }
     let mut client_secret = None;
     if let Some(file) = &args.client_secret_file {
         client_secret = Some(SecretKey::new(&read_secret(cx, file).await?));
     }
     Ok(Provider {
+        name_prefix: (args.name_prefix).unwrap_or_else(|| format!("{}-", args.name)),
         name: args.name,
         issuer: args.issuer,
         client_id: args.client_id,
@@ -153,7 +158,6 @@ async fn provider_of(args: Set, cx: &Context) -> Result<Provider> {
         audiences: args.audience,
         scopes: args.scopes,
         name_claim: args.name_claim,
-        name_prefix: args.name_prefix.unwrap_or_default(),
         groups_claim: args.groups_claim,
         group_map: args.map_group,
         admin_groups: args.admin_group,

@@ -297,9 +297,14 @@ async fn add(args: Create, client: &Client, cx: &Context) -> Outcome {
             home,
         });
     }
-    let UserInfo { name, uid, .. } = user;
+    let UserInfo {
+        name, uid, binding, ..
+    } = user;
     let home = home.map_or_else(String::new, |home| format!(" and the home {home}"));
-    let next = format!("`dfs token create --user {name}` lets the user log in");
+    let next = match binding {
+        Some(_) => "the user signs in with `dfs login --sso`".to_owned(),
+        None => format!("`dfs token create --user {name}` lets the user log in"),
+    };
     show_done(cx, &format!("user {name} has uid {uid}{home}; {next}"))
 }
 

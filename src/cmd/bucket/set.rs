@@ -111,7 +111,7 @@ async fn parse(cx: &Context, args: &Args, bucket: &DfsPath) -> Result<Op> {
         return Ok(Op::SetQuota { path, change });
     }
     let change = VersioningChange {
-        versioning: Some(value.to_owned()),
+        versioning: Some(value.to_ascii_lowercase()),
         ..VersioningChange::default()
     };
     let set = Box::new(Policy {

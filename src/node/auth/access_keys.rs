@@ -202,6 +202,7 @@ impl Auth {
     /// `denied` unless the caller is an administrator. No access key gets here.
     pub(crate) async fn export_access_keys(&self, caller: &Caller) -> Result<Vec<ExportedKey>> {
         caller.ensure_admin("back up access keys")?;
+        caller.ensure_lasting("back up access keys")?;
         self.cluster.catch_up_with_root().await?;
         let view = self.cluster.view();
         let cipher = self.access_key_cipher(&view.cluster.ca).await?;
@@ -234,6 +235,7 @@ impl Auth {
         key: ExportedKey,
     ) -> Result<KeyInfo> {
         caller.ensure_admin("restore access keys")?;
+        caller.ensure_lasting("restore access keys")?;
         let ExportedKey {
             mut info,
             secret,
@@ -298,7 +300,7 @@ impl Auth {
         let name = new.user.as_ref().unwrap_or(&caller.user).clone();
         let mut parent = caller.key.as_ref().map(|key| key.id.clone());
         let mut identity = caller.identity;
-        let mut limit = caller.short_lived_until;
+        let limit = caller.short_lived_until;
         if parent.take_if(|id| key_id::is_session(id)).is_some() {
             // A key has no field for a policy, and a session has no record that could remove a key.
             if identity.is_none() || caller.session_policy.is_some() {
@@ -309,10 +311,10 @@ impl Auth {
         let mut may_be_admin = caller.admin;
         if name != caller.user {
             caller.ensure_admin("create a key for another user")?;
+            caller.ensure_lasting("create a key for another user")?;
             self.ensure_may_enroll(caller, &name).await?;
             parent = None;
             identity = None;
-            limit = None;
             // The user may become an administrator after that check.
             may_be_admin = caller.key.is_none();
         }

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 
-/// Sign-ins that one node serves at a time. Each may wait 10 s for a provider.
+/// Sign-ins of users that one node serves at a time. Each may wait 10 s for a provider.
 const SIGN_INS_MAX: usize = 256;
 
 /// Holds this node's credentials, and signs certificates if it is a member of the root group.

@@ -1,5 +1,5 @@
 //! Signs in the users of OpenID Connect providers. Any node serves any step, for its gateways. The root
-//! group is written only for a new user, changed groups or a new identity.
+//! group is written only for a new user, changed groups, or a new or renewed identity.
 
 use crate::auth::audit::event::{Action, Actor, Event};
 use crate::auth::component::Auth;
@@ -9,18 +9,26 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{SecretKey, Subject, Uid, WallTime};
 use dfs_identity::{AccessKeyCipher, request_key_hash};
+use dfs_proto::UserAccount;
 use dfs_proto::sign_in::{
-    ExternalAccount, IdentityId, IdentityInfo, NewSession, Provider, SessionSource, SignInRequest,
-    SignInResponse,
+    IdentityId, IdentityInfo, NewSession, Provider, SessionSource, SignInRequest, SignInResponse,
 };
 use dfs_root::{IdentityRecord, RootCommand, RootOutput};
-use dfs_web::oidc::{Confirmed, DevicePoll, RelyingParty, claimed_issuer};
+use dfs_web::oidc::{Claimed, Confirmed, DevicePoll, RelyingParty, claimed_issuer};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// What `dfs identity ls` shows as the device of a browser.
 const CONSOLE: &str = "(console)";
+
+/// When claims are written to the root group, after which no older ones count.
+#[derive(Clone, Copy, PartialEq)]
+enum Recorded {
+    Always,
+    /// Some clients present a web token before every request.
+    IfChanged,
+}
 
 impl Auth {
     /// Takes one step of a sign-in for the client at `remote`, and audits its end.
@@ -32,11 +40,13 @@ impl Auth {
         request: SignInRequest,
         remote: SocketAddr,
     ) -> Result<SignInResponse> {
-        let Ok(_permit) = self.sign_ins.try_acquire() else {
+        let is_job = matches!(request, SignInRequest::WebToken(..));
+        // The flows of users wait for a provider, and anyone can start one. Jobs are verified here.
+        let permit = (!is_job).then(|| self.sign_ins.try_acquire());
+        let Ok(_permit) = permit.transpose() else {
             return Err(Error::unavailable("too many sign-ins at once").hint("try again"));
         };
         self.ensure_keys_trusted()?;
-        let is_job = matches!(request, SignInRequest::WebToken(..));
         let result = self.take_step(request).await;
         let (user, error) = match &result {
             Ok(SignInResponse::Certified { user, .. }) => (Some(user), None),
@@ -125,12 +135,13 @@ impl Auth {
             }
             SignInRequest::WebToken(token, new) => {
                 let provider = self.cluster.provider_of(&claimed_issuer(token.expose())?)?;
-                let account = self
+                let claimed = self
                     .relying_party()?
                     .verify_web_token(&provider, token.expose())
                     .await?;
-                let user = self.update_user(&account).await?;
-                let scope = full_scope(account.admin, Some(self.end_of_lifetime(&provider)));
+                let user = self.update_user(&claimed, Recorded::IfChanged).await?;
+                let admin = claimed.account.admin;
+                let scope = full_scope(admin, Some(self.end_of_lifetime(&provider)));
                 SignInResponse::Session(
                     self.issue_session(&user, SessionSource::WebToken, scope, new)
                         .await?,
@@ -217,7 +228,7 @@ impl Auth {
         provider: &Provider,
         confirmed: Confirmed,
     ) -> Result<SignInResponse> {
-        let admin = confirmed.account.admin;
+        let admin = confirmed.claimed.account.admin;
         let id = IdentityId::of_serial(self.env.rng.u64() >> 1);
         let identity = self
             .record_sign_in(provider, confirmed, id, CONSOLE)
@@ -240,7 +251,9 @@ impl Auth {
         id: IdentityId,
         device: &str,
     ) -> Result<IdentityInfo> {
-        let user = self.update_user(&confirmed.account).await?;
+        let user = self
+            .update_user(&confirmed.claimed, Recorded::Always)
+            .await?;
         let ca = self.cluster.view().cluster.ca.clone();
         let cipher = self.access_key_cipher(&ca).await?;
         let seal = |token| {
@@ -264,27 +277,37 @@ impl Auth {
         Ok(info)
     }
 
-    /// Makes a user as the provider describes the account, and returns that user's name.
-    async fn update_user(&self, account: &ExternalAccount) -> Result<String> {
+    /// Makes a user as the provider describes the account, and returns that user's name. An account that
+    /// is no longer admitted loses its groups and its role, and is then refused.
+    async fn update_user(&self, claimed: &Claimed, recorded: Recorded) -> Result<String> {
+        let Claimed { account, refusal } = claimed;
+        let admit = |name| refusal.clone().map_or(Ok(name), Err);
         let view = self.cluster.view();
         let table = &view.cluster.accounts;
-        let mut users = table.users.iter();
-        if let Some(user) =
-            users.find(|it| it.binding().is_some_and(|it| it.is_same(&account.binding)))
-        {
+        let is_bound = |user: &&UserAccount| {
+            user.binding()
+                .is_some_and(|it| it.is_same(&account.binding))
+        };
+        let mut is_changed = true;
+        if let Some(user) = table.users.iter().find(is_bound) {
             if let Some(why) = exclusion(user, None) {
                 return Err(Error::new(Code::Denied, why).hint("ask an administrator"));
             }
-            if !account.changes(user, &account.gids(&table.groups, user.gid)) {
-                return Ok(user.name.clone());
+            is_changed = account.changes(user, &account.gids(&table.groups, user.gid));
+            if !is_changed && recorded == Recorded::IfChanged {
+                return admit(user.name.clone());
             }
+        } else if let Some(refusal) = refusal {
+            return Err(refusal.clone());
         }
         let command = RootCommand::SignIn(Box::new(account.clone()));
         let RootOutput::User(user) = self.cluster.root_command(command).await? else {
             return Err(Error::failed("unexpected reply to a sign-in"));
         };
-        self.cluster.publish_view().await;
-        Ok(user.name)
+        if is_changed {
+            self.cluster.publish_view().await;
+        }
+        admit(user.name)
     }
 
     /// Each renewal seals the token again, so it outlasts a rotation of the CA if its device is in use.

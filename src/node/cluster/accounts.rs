@@ -1,13 +1,13 @@
 //! Admits peers and identifies callers, from the users and groups in the cluster view. A request
 //! needs the root group only if its user is newer than this node's view.
 
-use crate::caller::{Caller, Cancellation, OBJECT_LOCK_GROUP};
+use crate::caller::{Caller, Cancellation};
 use crate::cluster::component::Cluster;
 use crate::cluster::routing::RoutePage;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Extensions, GroupId};
 use dfs_net::{Account, AdmissionError, Peer};
-use dfs_proto::sign_in::{IdentityId, Provider, Providers};
+use dfs_proto::sign_in::{IdentityId, OBJECT_LOCK_GROUP, Provider, Providers};
 use dfs_proto::{Accounts, ClientRequest, HelloResponse, NodeAddress, NodeState, UserAccount};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

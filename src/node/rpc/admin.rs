@@ -12,7 +12,7 @@ use crate::placement::decommission::{Decommission, weight_changed_message};
 use crate::repair::gc::incomplete_gc;
 use crate::replica::group::RootGroup;
 use crate::storage::GroupView;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, NodeId, ReadLevel};
 use dfs_identity::JoinToken;
@@ -42,6 +42,9 @@ impl Node {
         caller.ensure_admin("manage the cluster")?;
         if !matches!(request, AdminRequest::Ca(CaRequest::Show)) {
             self.auth.ensure_not_compromised(caller)?;
+        }
+        if admits_others(&request) {
+            caller.ensure_lasting("create tokens, or change who may sign in")?;
         }
         match request {
             AdminRequest::Ca(request) => {
@@ -240,6 +243,10 @@ impl Node {
     ) -> Result<AdminResponse> {
         if let TokenRole::User { name, .. } = &role {
             self.auth.ensure_may_enroll(caller, name).await?;
+            if (self.cluster.active_user(name)).is_ok_and(|user| user.binding().is_some()) {
+                let why = format!("{name} signs in through a provider, and can use no token");
+                return Err(Error::new(Code::Denied, why).hint("use `dfs login --sso`"));
+            }
         }
         let role = role_of(role)?;
         let ca = self.auth.ca_for_tokens();
@@ -438,4 +445,15 @@ fn newest_members(view: &ClusterState) -> Vec<dfs_ring::Member> {
     newest.map_or_else(Vec::new, |epoch| {
         crate::cluster::view::ring_epoch(epoch).members
     })
+}
+
+/// Returns whether a request can lead to a new credential.
+fn admits_others(request: &AdminRequest) -> bool {
+    matches!(
+        request,
+        AdminRequest::CreateToken { .. }
+            | AdminRequest::AddJoinSecret(_)
+            | AdminRequest::SetProvider(_)
+            | AdminRequest::BindUser { .. }
+    )
 }

@@ -45,9 +45,10 @@ impl Node {
             return Err(error.hint("give a file that contains only the token"));
         }
         let done = format!(
-            "buckets can send events to {} as {}",
+            "buckets can send events to {} as {}, {} a bearer token",
             webhook.origin(),
-            Webhook::arn(name)
+            Webhook::arn(name),
+            webhook.token.as_ref().map_or("without", |_| "with")
         );
         self.change_and_say(RootCommand::SetWebhook(webhook), done)
             .await

@@ -87,6 +87,7 @@ impl RootBatch<'_> {
         let kept_ms = (account.binding()).map_or(LOCAL_REVOCATION_MS, |_| BOUND_REVOCATION_MS);
         revoked.push((id, WallTime(now.0.saturating_add(kept_ms))));
         account.extensions.set(&RevokedIdentities(revoked));
+        self.remove_unspent_tokens(account)?;
         self.put(key_of(name, id), None);
         let keys = without(account.access_keys(), |key| key.identity == Some(id));
         self.store_access_keys(user, keys);

@@ -1,11 +1,13 @@
 //! Pure: applies the root group's commands about users and their credentials.
 //!
 //! - `users`: users and groups
+//! - `bindings`: the users who sign in through a provider
 //! - `tokens`: join tokens and ticket keys
 //! - `keys`: access keys
 //! - `identities`: the logins of users, and their revocation
 //! - `providers`: OpenID Connect providers
 
+mod bindings;
 pub(crate) mod identities;
 mod keys;
 mod providers;

@@ -7,10 +7,10 @@ use crate::read::{self, ticket_keys, tokens};
 use crate::records::{
     NODES, Role, Spent, TICKET_KEYS, TOKENS, TicketKey, TokenRecord, encoded, key,
 };
-use dfs_core::error::{Code, Error};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{NodeId, ShardTime};
 use dfs_proto::join_secret::JoinerKey;
-use dfs_proto::{NodeInfo, NodeState};
+use dfs_proto::{NodeInfo, NodeState, UserAccount};
 
 impl RootBatch<'_> {
     /// Adds the next ticket key and drops the oldest one.
@@ -90,6 +90,19 @@ impl RootBatch<'_> {
     pub(crate) fn remove_token(&mut self, id: u64) -> CommandResult {
         self.put(key(TOKENS, id), None);
         Ok(Ok(RootOutput::Nothing))
+    }
+
+    /// Removes all unused tokens, if this user is an administrator. A stolen device may
+    /// have created some, and a token does not record who has.
+    pub(crate) fn remove_unspent_tokens(&mut self, user: &UserAccount) -> Result<()> {
+        if user.is_local_admin() {
+            for token in tokens(self.view)? {
+                if token.spent.is_none() && token.role != Role::JoinSecret {
+                    self.put(key(TOKENS, token.id), None);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Spends a token (rule 2 in the crate documentation). A wrong secret and an unknown token get

@@ -8,8 +8,8 @@ use crate::read;
 use crate::records::{USER_GROUPS, UserRecord, encoded, key, user_key};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::AUTOMATIC_ID_MIN;
-use dfs_core::types::{Extensions, Gid, QuotaChange, Subject, Uid};
-use dfs_proto::sign_in::{Binding, Disabled, ExternalAccount};
+use dfs_core::types::{Extensions, Gid, QuotaChange, Uid, WallTime};
+use dfs_proto::sign_in::Disabled;
 use dfs_proto::{
     AccessKeys, AccountTable, GroupAccount, NewUser, RateLimits, UserAccount, UserChange, UserInfo,
 };
@@ -125,22 +125,11 @@ impl RootBatch<'_> {
         } else if let Err(rejection) = self.ensure_other_admin(&user.account)? {
             return Ok(Err(rejection));
         } else {
+            self.remove_unspent_tokens(&user.account)?;
             user.account.extensions.set(&Disabled);
         }
         self.put_and_bump_view(user_key(name), encoded(&user));
         Ok(Ok(RootOutput::Nothing))
-    }
-
-    /// Binds a user to an account of a provider (rule 13).
-    pub(crate) fn bind_user(&mut self, name: &str, binding: &Binding) -> CommandResult {
-        let bound = self.edit_accounts()?.bind(name, binding);
-        Ok(bound.map(RootOutput::User))
-    }
-
-    /// Creates or updates the user who is bound to an account of a provider.
-    pub(crate) fn sign_in(&mut self, external: &ExternalAccount) -> CommandResult {
-        let user = self.edit_accounts()?.sign_in(external);
-        Ok(user.map(RootOutput::User))
     }
 
     /// The administrators of a provider do not count, because it may be down (rule 13).
@@ -156,7 +145,7 @@ impl RootBatch<'_> {
 }
 
 impl<'a> RootBatch<'a> {
-    fn edit_accounts(&mut self) -> Result<AccountEditor<'_, 'a>> {
+    pub(super) fn edit_accounts(&mut self) -> Result<AccountEditor<'_, 'a>> {
         Ok(AccountEditor {
             users: read::users(self.view)?,
             names: AccountTable {
@@ -169,17 +158,24 @@ impl<'a> RootBatch<'a> {
 }
 
 /// Changes one user. It has read all that it needs, so each of its errors is a rejection.
-struct AccountEditor<'b, 'a> {
+pub(super) struct AccountEditor<'b, 'a> {
     batch: &'b mut RootBatch<'a>,
     /// All users before the change.
-    users: Vec<UserRecord>,
+    pub(super) users: Vec<UserRecord>,
     /// All groups, including those that the change creates.
-    names: AccountTable,
+    pub(super) names: AccountTable,
 }
 
 impl AccountEditor<'_, '_> {
     fn add(&mut self, new: &NewUser) -> Result<UserInfo> {
         let known = self.find(&new.name)?;
+        if let Some(user) = known.clone().filter(|it| it.account.binding().is_some())
+            && new.uid == Some(user.account.uid)
+            && new.groups.is_empty()
+        {
+            return Ok(user.into_info(&self.names));
+        }
+        ensure_not_chosen(&self.users, &new.name)?;
         let (gid, groups) = self.memberships(new)?;
         let Some(known) = known else {
             let mut user = self.create(&new.name, new.uid, gid)?;
@@ -278,72 +274,8 @@ impl AccountEditor<'_, '_> {
         Ok(self.store(user))
     }
 
-    fn bind(&mut self, name: &str, binding: &Binding) -> Result<UserInfo> {
-        let Some(mut user) = self.find(name)? else {
-            let error = Error::not_found(format!("there is no user {name}"));
-            return Err(error.hint("create it with `dfs user create`"));
-        };
-        if let Some(other) = self.find_bound(binding) {
-            if other.account.name == name {
-                return Ok(other.into_info(&self.names));
-            }
-            let why = format!("{} is bound to this account", other.account.name);
-            return Err(Error::new(Code::Exists, why).hint("`dfs user ls --json` shows that"));
-        }
-        let account = &mut user.account;
-        let is_used = user.certificates > 0 || account.admin || !account.access_keys().is_empty();
-        if is_used || account.binding().is_some() {
-            let why = format!("{name} has logged in, has a key, or is bound to another account");
-            return Err(Error::new(Code::Conflict, why).hint("create another user"));
-        }
-        account.extensions.set(binding);
-        Ok(self.store(user))
-    }
-
-    fn sign_in(&mut self, external: &ExternalAccount) -> Result<UserInfo> {
-        let mut user = match self.find_bound(&external.binding) {
-            Some(user) => user,
-            None => self.create_bound(external)?,
-        };
-        let account = &mut user.account;
-        // This rejects a removed user.
-        self.find(&account.name)?;
-        ensure_enabled(account)?;
-        let groups = external.gids(&self.names.groups, account.gid);
-        ensure_few_groups(groups.len())?;
-        if external.changes(account, &groups) {
-            account.groups = groups;
-            account.admin = external.admin;
-            account.extensions.set(&external.binding);
-        }
-        Ok(self.store(user))
-    }
-
-    /// A user may choose a name at the provider, so it must give no rights of an existing user or group.
-    fn create_bound(&mut self, external: &ExternalAccount) -> Result<UserRecord> {
-        let name = &external.name;
-        Subject::user(name, name, false)?;
-        let is_taken = self.users.iter().any(|user| user.account.name == *name);
-        if is_taken || self.find_group(name).is_some() {
-            let why = format!("another user or a group has the name {name}");
-            let hint = format!(
-                "an administrator can choose another with `dfs user bind NAME --subject {:?}`",
-                external.binding.subject
-            );
-            return Err(Error::new(Code::Denied, why).hint(hint));
-        }
-        let gid = self.gid_of(name)?;
-        self.create(name, None, gid)
-    }
-
-    fn find_bound(&self, binding: &Binding) -> Option<UserRecord> {
-        let is_bound =
-            |user: &&UserRecord| user.account.binding().is_some_and(|it| it.is_same(binding));
-        self.users.iter().find(is_bound).cloned()
-    }
-
     /// Returns the user of this name. Rejects the name of a removed user.
-    fn find(&self, name: &str) -> Result<Option<UserRecord>> {
+    pub(super) fn find(&self, name: &str) -> Result<Option<UserRecord>> {
         match self.users.iter().find(|user| user.account.name == name) {
             Some(user) if user.account.revoked => {
                 let error = Error::new(Code::Denied, format!("user {name} was removed"));
@@ -365,7 +297,8 @@ impl AccountEditor<'_, '_> {
     }
 
     /// Returns the gid of a group, and creates the group if necessary.
-    fn gid_of(&mut self, name: &str) -> Result<Gid> {
+    pub(super) fn gid_of(&mut self, name: &str) -> Result<Gid> {
+        ensure_not_chosen(&self.users, name)?;
         if let Some(gid) = self.find_group(name) {
             return Ok(gid);
         }
@@ -374,7 +307,7 @@ impl AccountEditor<'_, '_> {
         self.create_group(name, gid)
     }
 
-    fn find_group(&self, name: &str) -> Option<Gid> {
+    pub(super) fn find_group(&self, name: &str) -> Option<Gid> {
         let group = self.names.groups.iter().find(|group| group.name == name);
         group.map(|group| group.gid)
     }
@@ -409,7 +342,7 @@ impl AccountEditor<'_, '_> {
     }
 
     /// Returns the record of a new user, with the given uid or else an automatic one.
-    fn create(&mut self, name: &str, uid: Option<Uid>, gid: Gid) -> Result<UserRecord> {
+    pub(super) fn create(&mut self, name: &str, uid: Option<Uid>, gid: Gid) -> Result<UserRecord> {
         if self.users.len() >= USERS_MAX {
             let error = Error::failed(format!("there are {USERS_MAX} users already"));
             return Err(error.hint("removed users count too, because uids are never reused"));
@@ -429,6 +362,7 @@ impl AccountEditor<'_, '_> {
         Ok(UserRecord {
             account,
             certificates: 0,
+            confirmed_at: WallTime(0),
         })
     }
 
@@ -455,7 +389,7 @@ impl AccountEditor<'_, '_> {
     }
 
     /// Stages a user's record. A further certificate alone does not change the cluster view.
-    fn store(&mut self, user: UserRecord) -> UserInfo {
+    pub(super) fn store(&mut self, user: UserRecord) -> UserInfo {
         let key = user_key(&user.account.name);
         let value = encoded(&user);
         if self.users.iter().any(|old| old.account == user.account) {
@@ -467,7 +401,26 @@ impl AccountEditor<'_, '_> {
     }
 }
 
-fn ensure_enabled(user: &UserAccount) -> Result<()> {
+/// Rejects the name of a provider's user, and so of that user's own group. The user may have chosen it in
+/// order to get what an administrator means for another user.
+pub(super) fn ensure_not_chosen(users: &[UserRecord], name: &str) -> Result<()> {
+    let mut accounts = users.iter().map(|user| &user.account);
+    let user = accounts.find(|user| user.name == name);
+    let Some((user, binding)) = user.and_then(|user| Some((user, user.binding()?))) else {
+        return Ok(());
+    };
+    let why = format!(
+        "{name} is the user and the group of the account {:?} at {}",
+        binding.subject, binding.issuer
+    );
+    let hint = format!(
+        "choose another name; to create that user's home, add --uid {}",
+        user.uid
+    );
+    Err(Error::new(Code::Exists, why).hint(hint))
+}
+
+pub(super) fn ensure_enabled(user: &UserAccount) -> Result<()> {
     if user.is_disabled() {
         let error = Error::new(Code::Denied, format!("user {} is disabled", user.name));
         return Err(error.hint("ask an administrator"));
@@ -475,7 +428,7 @@ fn ensure_enabled(user: &UserAccount) -> Result<()> {
     Ok(())
 }
 
-fn ensure_few_groups(supplementary: usize) -> Result<()> {
+pub(super) fn ensure_few_groups(supplementary: usize) -> Result<()> {
     if supplementary > SUPPLEMENTARY_GROUPS_MAX {
         let why = format!("a user has at most {SUPPLEMENTARY_GROUPS_MAX} supplementary groups");
         return Err(Error::usage(why));

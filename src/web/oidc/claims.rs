@@ -9,11 +9,19 @@ use serde_json::{Map, Value};
 /// The payload of a token.
 pub(super) type Claims = Map<String, Value>;
 
+/// What verified claims say about an account.
+pub struct Claimed {
+    /// Its user, with no groups if it is refused.
+    pub account: ExternalAccount,
+    /// Why it may not sign in; `None`: the provider's settings admit it.
+    pub refusal: Option<Error>,
+}
+
 /// Returns the account that the claims describe.
 ///
 /// # Errors
-/// `denied` unless the provider's settings admit it.
-pub(super) fn account(provider: &Provider, claims: &Claims) -> Result<ExternalAccount> {
+/// `denied` if they have no valid subject.
+pub(super) fn account(provider: &Provider, claims: &Claims) -> Result<Claimed> {
     let subject = claims
         .get("sub")
         .and_then(Value::as_str)
@@ -30,16 +38,10 @@ pub(super) fn account(provider: &Provider, claims: &Claims) -> Result<ExternalAc
     let groups = Vec::from_iter(mapped.map(|(_, group)| group.clone()));
     let admin = provider.admin_groups.iter().any(has);
     let is_listed = (provider.subjects.iter()).any(|it| it == subject || it == "*");
-    if groups.is_empty() && !admin && !is_listed {
-        let why = format!(
-            "the account {subject:?} of {} is in no group that may use this cluster",
-            provider.name
-        );
-        let hint = "an administrator admits it with `dfs sso set`, by --map-group or --allow";
-        return Err(Error::new(Code::Denied, why).hint(hint));
-    }
+    let is_admitted = !groups.is_empty() || admin || is_listed;
+    let refusal = (!is_admitted).then(|| refusal(provider, claims, subject));
     let name = find(claims, &provider.name_claim).and_then(Value::as_str);
-    Ok(ExternalAccount {
+    let account = ExternalAccount {
         binding: Binding {
             issuer: provider.issuer.clone(),
             subject: subject.to_owned(),
@@ -48,7 +50,24 @@ pub(super) fn account(provider: &Provider, claims: &Claims) -> Result<ExternalAc
         name: user_name(&provider.name_prefix, name.unwrap_or(subject)),
         groups,
         admin,
-    })
+    };
+    Ok(Claimed { account, refusal })
+}
+
+fn refusal(provider: &Provider, claims: &Claims, subject: &str) -> Error {
+    let Provider {
+        name, groups_claim, ..
+    } = provider;
+    let why = format!("the account {subject:?} of {name} is in no group that may use this cluster");
+    let hint = if find(claims, groups_claim).is_some() {
+        "an administrator admits it with `dfs sso set`, by --map-group or --allow".to_owned()
+    } else {
+        format!(
+            "the provider has sent no claim `{groups_claim}`; an administrator checks --scopes and \
+             --groups-claim of `dfs sso set`, or admits the account by --allow"
+        )
+    };
+    Error::new(Code::Denied, why).hint(hint)
 }
 
 /// Returns a claim that counts seconds since 1970.

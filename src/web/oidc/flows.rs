@@ -1,13 +1,13 @@
 //! The flows of OAuth 2.0. The node is the client, so neither its secret nor a refresh token leaves the
 //! cluster. Each step stands alone, and any node can take the next.
 
-use super::claims::{self, Claims};
+use super::claims::{self, Claimed, Claims};
 use super::party::{RelyingParty, provider_down};
 use super::token::invalid;
 use crate::client::{HttpClient, ensure_private};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::SecretKey;
-use dfs_proto::sign_in::{CodeGrant, DeviceGrant, ExternalAccount, Provider};
+use dfs_proto::sign_in::{CodeGrant, DeviceGrant, Provider};
 use futures::future::BoxFuture;
 use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse,
@@ -29,8 +29,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// An account that its provider has just confirmed.
 pub struct Confirmed {
-    /// Its user.
-    pub account: ExternalAccount,
+    /// What it has said.
+    pub claimed: Claimed,
     /// `None`: the provider has issued no new one.
     pub refresh_token: Option<SecretKey>,
 }
@@ -69,7 +69,7 @@ type OAuthClient<T> = oauth2::Client<
     T,
 >;
 
-/// All methods fail with `denied` if the provider refuses or the account may not sign in, with `usage` if
+/// All methods fail with `denied` if the provider refuses, with `usage` if
 /// the provider does not offer the flow, and with `unavailable` if it does not respond.
 impl RelyingParty {
     /// Starts a device flow.
@@ -234,7 +234,7 @@ impl RelyingParty {
             }
         }
         Ok(Confirmed {
-            account: claims::account(provider, &claims)?,
+            claimed: claims::account(provider, &claims)?,
             refresh_token: tokens.refresh_token().map(|it| SecretKey::new(it.secret())),
         })
     }
@@ -299,7 +299,14 @@ fn refusal<T: ErrorResponse>(error: RequestTokenError<Error, T>) -> Error {
         RequestTokenError::ServerResponse(response) => {
             let text = String::from_iter(response.to_string().escape_debug().take(300));
             let why = format!("the identity provider has refused ({text})");
-            Error::new(Code::Denied, why).hint("sign in again")
+            let hint = if text.starts_with("invalid_client")
+                || text.starts_with("unauthorized_client")
+            {
+                "an administrator checks the client's id, secret and grants, there and in `dfs sso set`"
+            } else {
+                "sign in again"
+            };
+            Error::new(Code::Denied, why).hint(hint)
         }
         RequestTokenError::Request(cause) => provider_down(cause),
         // The text of these may quote the response, and so a token.

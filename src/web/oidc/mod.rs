@@ -13,6 +13,7 @@ mod flows;
 mod party;
 mod token;
 
+pub use claims::Claimed;
 pub use flows::{Confirmed, DevicePoll};
 pub use party::RelyingParty;
 pub use token::{claimed_issuer, fuzz_token};

@@ -1,13 +1,13 @@
 //! Fetches and caches what providers publish (OpenID Connect Discovery 1.0), and verifies their tokens
 //! with it.
 
-use super::claims::{self, Claims};
+use super::claims::{self, Claimed, Claims};
 use super::token::{Keys, invalid};
 use crate::client::{HttpClient, ensure_private};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_env::Env;
-use dfs_proto::sign_in::{ExternalAccount, Provider};
+use dfs_proto::sign_in::Provider;
 use http::Request;
 use http::header::{ACCEPT, AUTHORIZATION};
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// A key that the provider has withdrawn works for this long.
 const FRESH_FOR: Duration = Duration::from_secs(300);
@@ -23,6 +24,9 @@ const FRESH_FOR: Duration = Duration::from_secs(300);
 const USABLE_FOR: Duration = Duration::from_secs(3_600);
 /// The shortest time between two fetches. Anyone can send a token with an unknown key id.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Requests that wait for one provider's keys. Anyone can send a token that names an unknown key, and
+/// those must leave room for the sign-ins that need no fetch.
+const WAITING_MAX: usize = 16;
 
 /// The client of all providers.
 pub struct RelyingParty {
@@ -32,12 +36,22 @@ pub struct RelyingParty {
     caches: Mutex<BTreeMap<String, Arc<Cache>>>,
 }
 
-#[derive(Default)]
 struct Cache {
     /// With the uptime at which it was fetched.
     published: Mutex<Option<(Duration, Arc<Published>)>>,
     /// Held during a fetch. Has the end and the result of the previous one.
     last_fetch: tokio::sync::Mutex<Option<(Duration, Result<Arc<Published>>)>>,
+    waiting: Semaphore,
+}
+
+impl Default for Cache {
+    fn default() -> Cache {
+        Cache {
+            published: Mutex::default(),
+            last_fetch: tokio::sync::Mutex::default(),
+            waiting: Semaphore::new(WAITING_MAX),
+        }
+    }
 }
 
 /// What a provider publishes.
@@ -78,12 +92,8 @@ impl RelyingParty {
     /// Returns the account behind the token of a job.
     ///
     /// # Errors
-    /// `denied` for a token that is not valid, or an account that may not sign in; as [`Self::check`].
-    pub async fn verify_web_token(
-        &self,
-        provider: &Provider,
-        token: &str,
-    ) -> Result<ExternalAccount> {
+    /// `denied` for a token that is not valid; as [`Self::check`].
+    pub async fn verify_web_token(&self, provider: &Provider, token: &str) -> Result<Claimed> {
         let audiences = provider.audiences.iter().chain(&provider.client_id);
         let audiences = Vec::from_iter(audiences.map(String::as_str));
         claims::account(provider, &self.verify(provider, token, &audiences).await?)
@@ -157,6 +167,10 @@ impl RelyingParty {
 
     /// Fetches unless another request has just done so.
     async fn renew(&self, cache: &Cache, issuer: &str) -> Result<Arc<Published>> {
+        let Ok(_place) = cache.waiting.try_acquire() else {
+            let error = Error::unavailable("too many sign-ins wait for the provider's keys");
+            return Err(error.hint("try again"));
+        };
         let asked_at = self.env.clock.now();
         let mut last = cache.last_fetch.lock().await;
         if let Some((ended_at, result)) = &*last {

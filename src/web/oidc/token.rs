@@ -94,8 +94,8 @@ pub fn claimed_issuer(token: &str) -> Result<String> {
 /// The fuzz target: reads bytes as a JWK set, as claims and as a token.
 pub fn fuzz_token(bytes: &[u8], provider: &Provider) {
     let json = serde_json::from_slice(bytes).unwrap_or(Value::Null);
-    if let Some(Ok(account)) = json.as_object().map(|it| claims::account(provider, it)) {
-        assert!(account.name.is_ascii());
+    if let Some(Ok(claimed)) = json.as_object().map(|it| claims::account(provider, it)) {
+        assert!(claimed.account.name.is_ascii());
     }
     let encoded = URL_SAFE_NO_PAD.encode(bytes);
     for token in [

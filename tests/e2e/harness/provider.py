@@ -35,8 +35,9 @@ class Provider:
         self.process.kill()
         self.process.wait()
 
-    def trust(self, *args, name="corp", status=0):
-        """Runs `dfs sso set`."""
+    def trust(self, *args, name="corp", prefix="", status=0):
+        """Runs `dfs sso set`. The prefix `None` is the default one."""
+        args += () if prefix is None else (f"--name-prefix={prefix}",)
         return self.cluster.dfs(
             "sso", "set", name, "--issuer", self.issuer, "--client-id", "dfs", *args, status=status
         )

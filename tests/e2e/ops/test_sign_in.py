@@ -58,13 +58,84 @@ def test_an_account_is_bound_to_its_subject_and_gets_only_mapped_groups(provider
     assert cluster.json(*ann, "key", "create")["expires"] <= expires
     cluster.dfs(*ann, "key", "create", "--ttl", "9h", status=DENIED)
     cluster.dfs("key", "create", "--user", "ann", status=DENIED)
-    token = cluster.token("--user", "ann")
-    cluster.dfs(
-        "--identity", cluster.dir / "t.dfs", "login", cluster.nodes[0].listen, "--token", token, status=DENIED
-    )
+    cluster.dfs("token", "create", "--user", "ann", status=DENIED)
+    cluster.dfs(*ann, "key", "create", "--user", "admin", status=DENIED)
+    cluster.dfs(*ann, "token", "create", "--user", "admin", "--admin", status=DENIED)
+    cluster.dfs(*ann, "token", "create", status=DENIED)
+    other = ["--issuer", provider.issuer, "--client-id", "dfs", "--allow", "*"]
+    cluster.dfs(*ann, "sso", "set", "corp", *other, status=DENIED)
     assert b"only administrator" in cluster.dfs(*ann, "user", "disable", "admin", status=None).stderr
     cluster.dfs("sso", "rm", "--yes", "corp")
     assert is_locked_out(cluster, ann)
+
+
+def test_a_chosen_name_gives_no_rights(provider):
+    cluster = provider.cluster
+    for name in ["object-lock", "0", "root"]:
+        provider.set_account("u1", name, ["eng"])
+        assert "reserved" in provider.login("u1", "u1.dfs", status=DENIED)[1]
+
+    provider.set_account("u1", "finance", ["eng"])
+    uid = cluster.json(*provider.login("u1", "u1.dfs")[0], "whoami")["uid"]
+    for command in [
+        ["group", "create", "finance"],
+        ["user", "create", "finance", "--home"],
+        ["user", "create", "carol", "--group", "finance"],
+    ]:
+        assert b'the account "u1"' in cluster.dfs(*command, status=4).stderr
+    provider.trust("--map-group", "eng=finance", status=4)
+    cluster.dfs("user", "create", "finance", "--uid", str(uid), "--home")
+
+    provider.trust("--map-group", "eng=dev", prefix=None)
+    provider.set_account("u2", "newhire", ["eng"])
+    assert cluster.json(*provider.login("u2", "u2.dfs")[0], "whoami")["user"] == "corp-newhire"
+
+
+def test_a_role_that_is_taken_away_does_not_come_back(provider):
+    cluster = provider.cluster
+
+    def sign_in(groups, status=0):
+        provider.set_account("u1", "ann", groups)
+        return provider.login("u1", "later.dfs", status=status)
+
+    def rights():
+        me = cluster.json(*ann, "whoami")
+        return me["groups"], me["admin"]
+
+    provider.set_account("u1", "ann", ["eng"])
+    ann, _ = provider.login("u1", "ann.dfs")
+    issued = int(time.time())
+    kept = provider.token("u1", groups=["root"], iat=issued)
+    until(lambda: time.time() > issued + 1, "later claims have a later time")
+    sign_in(["eng"])
+    with_web_token(cluster, kept)
+    assert rights() == (["dev"], False)
+
+    sign_in(["eng", "root"])
+    assert rights() == (["dev"], True)
+    sign_in([], status=DENIED)
+    assert rights() == ([], False)
+
+    sign_in(["eng", "root"])
+    provider.trust("--map-group", "eng=dev")
+    assert rights() == (["dev"], False)
+    provider.trust("--allow", "*")
+    assert rights() == ([], False)
+
+
+def test_the_unused_tokens_of_a_revoked_administrator_end(new_cluster):
+    cluster = new_cluster(1)
+
+    def login(file, token, status=0):
+        identity = ["--identity", cluster.dir / file]
+        cluster.dfs(*identity, "login", cluster.nodes[0].listen, "--token", token, status=status)
+        return identity
+
+    laptop = login("laptop.dfs", cluster.token("--user", "boss", "--admin"))
+    hoarded = cluster.json(*laptop, "token", "create", "--user", "boss", "--admin")["token"]
+    (identity,) = cluster.json("identity", "ls", "--user", "boss")
+    cluster.dfs("identity", "revoke", "--yes", identity["identity"])
+    login("thief.dfs", hoarded, status=DENIED)
 
 
 def test_an_identity_renews_only_through_the_provider(provider):

@@ -104,6 +104,16 @@ def test_a_write_through_a_mount_notifies(cluster, s3, bucket, receiver):
     assert receiver.events[-1].object["eTag"] == etag.strip('"')
 
 
+def test_the_rules_of_a_removed_user_end_with_their_bucket(cluster, receiver):
+    key = cluster.key(user="events-gone")
+    bucket = cluster.bucket(key)
+    receiver.subscribe(cluster.s3(key=key), bucket)
+    cluster.dfs("user", "rm", "--yes", "events-gone")
+    assert f"/s3/{bucket} ".encode() in cluster.dfs("webhook", "ls").stdout
+    cluster.dfs("bucket", "rm", bucket)
+    until(lambda: f"/s3/{bucket} ".encode() not in cluster.dfs("webhook", "ls").stdout, "the rules are gone")
+
+
 def test_a_webhook_learns_only_what_the_author_of_its_rules_may_list(cluster, receiver):
     key, other = cluster.key(user="events-ann"), cluster.key(user="events-bob")
     bucket, s3 = cluster.bucket(key), cluster.s3(key=key)
@@ -113,8 +123,9 @@ def test_a_webhook_learns_only_what_the_author_of_its_rules_may_list(cluster, re
     assert failure(cluster.s3(key=other).get_bucket_notification_configuration, Bucket=bucket).startswith(
         "AccessDenied"
     )
-    limited = cluster.s3(key=cluster.key("--read-only", user="events-ann"))
-    assert failure(receiver.subscribe, limited, bucket).startswith("AccessDenied")
+    for limit in ["--read-only", "--actions=list,settings"]:
+        limited = cluster.s3(key=cluster.key(limit, user="events-ann"))
+        assert failure(receiver.subscribe, limited, bucket).startswith("AccessDenied")
 
     cluster.dfs("mkdir", f"{top}/private")
     cluster.dfs("chmod", "700", f"{top}/private")

@@ -285,6 +285,7 @@ def test_rclone_assumes_a_role_and_uses_the_endpoint_for_containers(cluster, s3,
         f"--s3-access-key-id={cluster.admin_key.access_key}",
         f"--s3-secret-access-key={cluster.admin_key.secret_key}",
     ]
+    env["AWS_ENDPOINT_URL_STS"] = cluster.nodes[0].s3_url
     assert "content" in str(run(*command, *key, f"--s3-role-arn={ROLE['RoleArn']}", env=env))
 
 
@@ -299,7 +300,11 @@ def test_duckdb_and_minio_use_sessions(cluster, s3, bucket):
     url, key = cluster.nodes[0].s3_url, cluster.admin_key
     host = url.removeprefix("http://")
     client = minio.Minio(
-        host, secure=False, credentials=AssumeRoleProvider(url, key.access_key, key.secret_key)
+        host,
+        secure=False,
+        credentials=AssumeRoleProvider(
+            sts_endpoint=url, access_key=key.access_key, secret_key=key.secret_key
+        ),
     )
     assert client.get_object(bucket, "k").read() == b"content"
 

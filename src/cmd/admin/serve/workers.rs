@@ -58,6 +58,10 @@ impl dfs_webhook::Host for LocalClient {
         Box::pin(self.node.change_subscriptions(change))
     }
 
+    fn own_client(&self) -> BoxFuture<'_, Result<Client>> {
+        Box::pin(async { Ok(self.get().await?.clone()) })
+    }
+
     fn client<'a>(&'a self, subscription: &'a Subscription) -> BoxFuture<'a, Result<Client>> {
         Box::pin(async move {
             let (reference, caller) = self.node.author_of(subscription).await?;

@@ -76,10 +76,13 @@ pub(crate) async fn create_bucket(
         }
         Err(error) => return Err(by_code(&error)),
     }
-    if let Err(error) = configure(&cx, &name, tag_set, requested, is_enforced).await {
-        // This fails if the bucket has a key by now, or the cluster is unavailable.
-        if is_new {
-            let _ = cx.objects().delete_bucket(&bucket, &OpIds::Automatic).await;
+    if let Err(mut error) = configure(&cx, &name, tag_set, requested, is_enforced).await {
+        // This fails if the bucket has a key by now, the cluster is unavailable, or a session may not delete.
+        if is_new && (cx.objects().delete_bucket(&bucket, &OpIds::Automatic).await).is_err() {
+            let why = error.message().unwrap_or_default();
+            error.set_message(format!(
+                "the bucket was created, but without its settings: {why}"
+            ));
         }
         return Err(error);
     }

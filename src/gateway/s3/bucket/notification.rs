@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dfs_client::notification::{
     NotificationRule, Progress, Subscription, SubscriptionKey, Webhook,
 };
-use dfs_client::types::{DfsPath, FileId};
+use dfs_client::types::{DfsPath, FileId, KeyAction};
 use dfs_client::{AccessReason, Reason, Watch, WatchOptions};
 use futures::{TryStreamExt, stream};
 use http::Uri;
@@ -64,6 +64,11 @@ pub(crate) async fn put_bucket_notification_configuration(
             return Err(by_code(
                 &Reason::from(AccessReason::SessionPolicy).at(&path),
             ));
+        }
+        // Nor has a key that cannot read, and events state ETags.
+        if (caller.key.as_ref()).is_some_and(|key| !key.scope.actions.contains(KeyAction::Read)) {
+            let reason = AccessReason::NotInScope(KeyAction::Read);
+            return Err(by_code(&Reason::from(reason).at(&path)));
         }
         cursor = watch(&cx, &path).await?.cursor().to_string();
     }
@@ -230,7 +235,7 @@ fn from_xml(
         let webhook = Webhook::name_in(&rule.arn).ok_or_else(|| {
             s3_error!(
                 InvalidArgument,
-                "a webhook is named as {}; `dfs webhook ls` lists them",
+                "a webhook is named as {}; an administrator lists them with `dfs webhook ls`",
                 Webhook::arn("NAME")
             )
         })?;
