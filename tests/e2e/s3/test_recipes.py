@@ -29,7 +29,8 @@ def test_every_recipe_of_the_guide_works(cluster, s3, tmp_path):
             shell("bash", "-ec", code.replace("litestream replicate", "litestream replicate -once"))
         elif language == "python":
             shell(sys.executable, "-c", code)
-        else:
+        # test_opentofu.py has the recipe in HCL.
+        elif language != "hcl":
             code = code.replace("127.0.0.1:7480", cluster.nodes[0].s3_address)
             code = code.replace("DFS…", key.access_key).replace("…", key.secret_key)
             duckdb_with_httpfs().execute(code)

@@ -281,12 +281,13 @@ def test_rclone_assumes_a_role_and_uses_the_endpoint_for_containers(cluster, s3,
         f":s3:{bucket}/k",
     ]
     assert "content" in str(run(*command, "--s3-env-auth", env=env))
-    key = [
-        f"--s3-access-key-id={cluster.admin_key.access_key}",
-        f"--s3-secret-access-key={cluster.admin_key.secret_key}",
-    ]
-    env["AWS_ENDPOINT_URL_STS"] = cluster.nodes[0].s3_url
-    assert "content" in str(run(*command, *key, f"--s3-role-arn={ROLE['RoleArn']}", env=env))
+    # Only with --s3-env-auth does rclone read the address of STS.
+    env = {name: value for name, value in env.items() if not name.startswith("AWS_CONTAINER")} | {
+        "AWS_ACCESS_KEY_ID": cluster.admin_key.access_key,
+        "AWS_SECRET_ACCESS_KEY": cluster.admin_key.secret_key,
+        "AWS_ENDPOINT_URL_STS": cluster.nodes[0].s3_url,
+    }
+    assert "content" in str(run(*command, "--s3-env-auth", f"--s3-role-arn={ROLE['RoleArn']}", env=env))
 
 
 @pytest.mark.slow
@@ -314,4 +315,4 @@ def test_duckdb_and_minio_use_sessions(cluster, s3, bucket):
         **session
     )
     database.sql(f"CREATE SECRET (TYPE s3, {secret}, ENDPOINT '{host}', USE_SSL false, URL_STYLE 'path')")
-    assert database.sql(f"SELECT content FROM read_text('s3://{bucket}/k')").fetchone() == ("content",)
+    assert database.sql(f"SELECT content FROM read_text('s3://{bucket}/k')").fetchall() == [("content",)]
