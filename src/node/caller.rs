@@ -48,7 +48,7 @@ pub(crate) struct Caller {
     pub cancellation: Cancellation,
     /// The holder whose delegations this read does not recall.
     pub holder: Option<HolderId>,
-    /// The user is in the group [`OBJECT_LOCK_GROUP`].
+    /// The user is in the group `object-lock`.
     pub is_in_lock_group: bool,
     pub context: Arc<CallerContext>,
 }

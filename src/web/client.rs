@@ -40,7 +40,11 @@ impl HttpClient {
     /// # Errors
     /// `unavailable` unless a complete response of at most 1 MiB arrives within 10 s.
     pub async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>> {
-        let host = request.uri().host().unwrap_or_default().to_owned();
+        let host = request
+            .uri()
+            .authority()
+            .map_or("", |it| it.as_str())
+            .to_owned();
         (request.headers_mut()).insert(USER_AGENT, HeaderValue::from_static(AGENT));
         let exchange = async {
             let response = self.0.request(request.map(Full::new)).await;
