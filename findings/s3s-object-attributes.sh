@@ -1,15 +1,13 @@
 #!/usr/bin/env bash
-# s3s does not split the attribute names of GetObjectAttributes, and quotes the ETag of its response.
+# s3s does not split the attribute names of GetObjectAttributes.
 #
 # Version:   s3s 0.17.0.
-# Expected:  `x-amz-object-attributes: ETag,ObjectSize`, as boto3 sends it, gives two names. The ETag
-#            of this one response has no quotes; ceph/s3-tests checks that.
-# Behaviour: the list has one element with a comma, and the ETag is always quoted.
+# Expected:  `x-amz-object-attributes: ETag,ObjectSize`, as boto3 sends it, gives two names.
+# Behaviour: the list has one element with a comma.
 # Output:
 #     names: ["ETag,ObjectSize"]
-#     quoted: true
 #
-# dfs splits the names and removes the quotes: see src/gateway/s3/object/attributes.rs. Needs cargo,
+# dfs splits the names: see src/gateway/s3/object/attributes.rs. Needs cargo,
 # and builds for some minutes. Fails if the behaviour changes.
 set -euo pipefail
 work=$(mktemp -d)
@@ -30,7 +28,7 @@ tokio = { version = "1", features = ["macros", "rt"] }
 TOML
 
 cat >"$work/src/main.rs" <<'RUST'
-use s3s::dto::{ETag, GetObjectAttributesInput, GetObjectAttributesOutput};
+use s3s::dto::{GetObjectAttributesInput, GetObjectAttributesOutput};
 use s3s::{Body, S3, S3Request, S3Response, S3Result};
 
 struct Store;
@@ -43,10 +41,7 @@ impl S3 for Store {
     ) -> S3Result<S3Response<GetObjectAttributesOutput>> {
         let names = request.input.object_attributes.iter();
         println!("names: {:?}", names.map(|name| name.as_str()).collect::<Vec<_>>());
-        Ok(S3Response::new(GetObjectAttributesOutput {
-            e_tag: Some(ETag::Strong("abc".into())),
-            ..Default::default()
-        }))
+        Ok(S3Response::new(GetObjectAttributesOutput::default()))
     }
 }
 
@@ -55,9 +50,7 @@ async fn main() {
     let service = s3s::service::S3ServiceBuilder::new(Store).build();
     let request = http::Request::get("/bucket/key?attributes")
         .header("x-amz-object-attributes", "ETag,ObjectSize");
-    let response = service.call(request.body(Body::empty()).unwrap()).await.unwrap();
-    let xml = response.body().bytes().unwrap();
-    println!("quoted: {}", String::from_utf8_lossy(&xml).contains("<ETag>\"abc\"</ETag>"));
+    service.call(request.body(Body::empty()).unwrap()).await.unwrap();
 }
 RUST
 

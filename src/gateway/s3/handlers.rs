@@ -88,13 +88,6 @@ macro_rules! operations {
                 run(request, object::head_object).await
             }
 
-            async fn get_object_attributes(
-                &self,
-                request: S3Request<dto::GetObjectAttributesInput>,
-            ) -> S3Result<S3Response<dto::GetObjectAttributesOutput>> {
-                run(request, object::get_object_attributes).await
-            }
-
             async fn put_object(
                 &self,
                 request: S3Request<dto::PutObjectInput>,
@@ -150,6 +143,7 @@ operations! {
     object::rename_object(RenameObjectInput) -> RenameObjectOutput;
     object::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
     object::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
+    object::get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput;
     object::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
     object::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput;
     object::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;

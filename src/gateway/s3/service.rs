@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dfs_client::Setting;
 use dfs_gateway_server::bucket::cors::{Cors, Decision};
 use dfs_gateway_server::{Gateway, Handler, Operation, Peer, RequestBody, RequestId};
-use http::header::{CONTENT_LENGTH, CONTENT_RANGE, ORIGIN};
+use http::header::{CONTENT_RANGE, ORIGIN};
 use http::{HeaderValue, Request, StatusCode};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -146,9 +146,7 @@ impl Service {
             sts::wrap_error(&mut response);
         }
         object::add_actual_size(&mut response);
-        object::unquote_etag(&mut response);
         list::insert_versions(&mut response);
-        escape_carriage_returns(&mut response);
         let id = HeaderValue::from_str(&exchange.id).expect("an id is hexadecimal");
         response.headers_mut().insert("x-amz-request-id", id);
         if let Some(name) = exchange.operation.get().cloned() {
@@ -311,19 +309,6 @@ fn explain(response: &HttpResponse) -> Option<S3Error> {
         _ => return None,
     };
     Some(S3Error::with_message(code, text))
-}
-
-/// s3s writes a carriage return into XML as it is, and a parser would read it as a line feed, so as
-/// part of another key; see `findings/s3s-carriage-return.sh`. The content of an object is never
-/// changed: unlike XML, it has a `Content-Length` already.
-fn escape_carriage_returns(response: &mut HttpResponse) {
-    if !response.headers().contains_key(CONTENT_LENGTH)
-        && let Some(xml) = response.body().bytes()
-        && xml.contains(&b'\r')
-    {
-        let escaped = String::from_utf8_lossy(&xml).replace('\r', "&#13;");
-        *response.body_mut() = escaped.into();
-    }
 }
 
 fn error_response(mut error: S3Error, exchange: &Exchange) -> HttpResponse {

@@ -1,7 +1,7 @@
 //! GetObjectAttributes.
 
 use s3s::dto::ObjectAttributes as Attribute;
-use s3s::{HttpResponse, S3Request, S3Response, S3Result, dto, s3_error};
+use s3s::{S3Request, S3Result, dto, s3_error};
 
 use crate::context::Context;
 use crate::headers::checksum::set_checksum;
@@ -22,7 +22,7 @@ const KNOWN: [&str; 5] = [
 pub(crate) async fn get_object_attributes(
     cx: Context,
     req: S3Request<dto::GetObjectAttributesInput>,
-) -> S3Result<S3Response<dto::GetObjectAttributesOutput>> {
+) -> S3Result<dto::GetObjectAttributesOutput> {
     let input = req.input;
     // s3s does not split the header at its commas.
     let lists = input.object_attributes.iter();
@@ -77,24 +77,7 @@ pub(crate) async fn get_object_attributes(
         .then_some(standard);
     let size = i64::try_from(size).ok();
     output.object_size = size.filter(|_| wanted.contains(&Attribute::OBJECT_SIZE));
-    let mut response = S3Response::new(output);
-    response.extensions.insert(WantsBareEtag);
-    Ok(response)
-}
-
-/// Marks the response of GetObjectAttributes.
-#[derive(Clone)]
-struct WantsBareEtag;
-
-/// Removes the quotes from the ETag if this is the response of GetObjectAttributes. S3 sends none
-/// there, but s3s always writes them.
-pub(crate) fn unquote_etag(response: &mut HttpResponse) {
-    if response.extensions().get::<WantsBareEtag>().is_some()
-        && let Some(xml) = response.body().bytes()
-    {
-        let xml = String::from_utf8_lossy(&xml).replacen("<ETag>\"", "<ETag>", 1);
-        *response.body_mut() = xml.replacen("\"</ETag>", "</ETag>", 1).into();
-    }
+    Ok(output)
 }
 
 fn page(

@@ -14,7 +14,7 @@ mod rename;
 mod retention;
 mod settings;
 
-pub(crate) use attributes::{get_object_attributes, unquote_etag};
+pub(crate) use attributes::get_object_attributes;
 pub(crate) use copy::copy_object;
 pub(crate) use delete::{delete_object, delete_objects};
 pub(crate) use get::{add_actual_size, get_object, head_object};
