@@ -58,6 +58,9 @@ const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// Read-ahead, write-back and RELEASE requests in flight. More wait in the kernel.
 const BACKGROUND_REQUESTS_MAX: u16 = 64;
 
+/// The most that one COPY_FILE_RANGE copies, which bounds its work. The caller asks for the rest.
+const COPY_BYTES_MAX: u64 = 1 << 31;
+
 /// The attribute of the mounted directory that has the address for a takeover. It is not listed.
 pub const TAKEOVER_NAME: &str = "dfs.takeover";
 
@@ -382,6 +385,7 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, _: INodeNo, from: FileHandle, from_offset: u64, _: INodeNo,
         to: FileHandle, to_offset: u64, length: u64, _: CopyFileRangeFlags, reply: ReplyCopyFileRange,
     ) {
+        let length = length.min(COPY_BYTES_MAX);
         self.0.serve("copy_file_range", req, OnExit, reply, |fs, c| async move {
             fs.files.copy_file_range(&c, from.0, from_offset, to.0, to_offset, length).await
         });
