@@ -41,8 +41,8 @@
 //! are applied, which bounds its own backlog. A replica that cannot apply because of corruption
 //! keeps accepting entries.
 //!
-//! These limits also bound memory. openraft reads all entries that one advance of the commit index
-//! covers before it applies the first, and up to 1,024 more while it applies them.
+//! openraft reads all entries that one advance of the commit index covers before it applies the
+//! first, and up to 1,024 more while it applies them. After a restart, that can be the whole backlog.
 //!
 //! # Timers
 //! openraft's timeouts are fixed when a replica starts, so they are set far above any real delay and

@@ -15,7 +15,7 @@ dfs bucket rm photos";
 /// Remove an empty bucket
 ///
 /// If it has objects, versions, delete markers or snapshots, the exit status is 4. The bucket goes to the
-/// trash with its settings, and `dfs undelete /s3/BUCKET` brings it back.
+/// trash, and `dfs undelete /s3/BUCKET` brings it back with all settings but its notification rules.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

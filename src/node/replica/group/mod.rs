@@ -117,7 +117,7 @@ impl GroupContext {
     /// Bounds the memory used by log replay. A starting replica applies all entries that its log
     /// marks as committed, before flushing has started, so the replay of all replicas must fit in
     /// memory. A replica that would exceed the limit forgets its commit index, and catches up when
-    /// a leader sends it again.
+    /// a leader sends it again. Flushing runs by then, but openraft still reads that backlog at once.
     fn limit_startup_replay(&self, id: GroupId) {
         let store = &self.machines.store;
         let Some((record, _)) = store.replica(id) else {
