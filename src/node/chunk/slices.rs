@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::GROUP_BYTES;
+use dfs_env::WRITE_ALIGN;
 use dfs_net::Stream;
 use dfs_store::chunks::aligned_buffer;
 use std::time::Duration;
@@ -24,6 +25,8 @@ pub(super) struct SliceReader {
     started: Instant,
     /// Space for the bytes up to the next multiple of `BUFFER_BYTES`.
     buffer: BytesMut,
+    /// Empty between reads; kept for its capacity.
+    packets: Vec<Bytes>,
 }
 
 impl SliceReader {
@@ -33,6 +36,7 @@ impl SliceReader {
             received: 0,
             started: Instant::now(),
             buffer: BytesMut::new(),
+            packets: Vec::new(),
         }
     }
 
@@ -51,23 +55,36 @@ impl SliceReader {
             let error = format!("a chunk arrives too slowly ({got} of {len} bytes so far)");
             return Err(Error::unavailable(error).hint("try again"));
         }
-        if got.is_multiple_of(BUFFER_BYTES) {
-            self.buffer = aligned_buffer(BUFFER_BYTES.min(len - got));
-        }
         let mut missing = (len - got).min(SLICE_BYTES - got % SLICE_BYTES);
         let due = Instant::now() + SLICE_TIME_MAX;
         while missing > 0 && (self.buffer.is_empty() || Instant::now() < due) {
-            let received = stream.recv_into(&mut self.buffer, missing).await?;
+            let received = stream.recv_packets(&mut self.packets, missing).await?;
             if received == 0 {
                 return Err(Error::usage(
                     "the chunk's bytes ended before the declared length",
                 ));
+            }
+            if let Some(slice) = self.packets.pop_if(|last| is_entire_slice(last)) {
+                self.received += slice.len();
+                return Ok(Some(slice));
+            }
+            if self.buffer.is_empty() && self.buffer.capacity() < missing {
+                self.buffer = aligned_buffer((len - got).min(BUFFER_BYTES - got % BUFFER_BYTES));
+            }
+            for packet in self.packets.drain(..) {
+                self.buffer.extend_from_slice(&packet);
             }
             missing -= received;
         }
         self.received += self.buffer.len();
         Ok(Some(self.buffer.split().freeze()))
     }
+}
+
+/// Returns whether received bytes can be stored without a copy. Only this node's gateway sends such
+/// pieces. Each keeps the gateway's buffer of the chunk alive until it is written or acknowledged.
+fn is_entire_slice(bytes: &Bytes) -> bool {
+    bytes.len() == SLICE_BYTES && bytes.as_ptr().addr().is_multiple_of(WRITE_ALIGN)
 }
 
 /// Receives exactly `len` bytes of a fragment from another node, into one buffer.
