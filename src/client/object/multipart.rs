@@ -71,8 +71,8 @@ impl Objects<'_> {
         self.rpc.change_shared(create).await.map(|_| id)
     }
 
-    /// Stores a body as the part with this number, in place of any earlier one. `finish` runs after
-    /// the end of the body and before the part becomes visible.
+    /// Stores a body as the part with this number, in place of any earlier one. `finish` gets the MD5
+    /// of the body, after its end and before the part becomes visible.
     ///
     /// # Errors
     /// `Reason::NoSuchMultipartUpload`; `Reason::OtherUsersUpload`; those of the body and of
@@ -83,11 +83,12 @@ impl Objects<'_> {
         number: u16,
         body: impl Stream<Item = Result<Bytes>> + Send + Unpin,
         size: u64,
-        finish: impl FnOnce() -> Result<PartDigests> + Send,
+        finish: impl FnOnce([u8; 16]) -> Result<PartDigests> + Send,
     ) -> Result<()> {
+        let md5 = self.client.memory().md5.hasher(self.client.env());
         let reserve = |reservation| upload.op(MultipartStep::ReservePart { reservation });
         let put = |data, _| {
-            let digests = finish()?;
+            let digests = finish(md5.digest())?;
             Ok(upload.op(MultipartStep::PutPart {
                 number,
                 data,
@@ -97,6 +98,7 @@ impl Objects<'_> {
         let body = UploadSource::body(body.boxed(), Some(size), false);
         let options = StoreOptions {
             hashes_content: false,
+            md5: Some(&md5),
             ..StoreOptions::default()
         };
         let stored = self.put_body(&upload.path, body, options, &reserve, Box::new(put));

@@ -51,7 +51,7 @@ pub struct ObjectAttrs {
 
 impl<'a> Objects<'a> {
     /// Stores `body` as an object, and returns the new version. `size` is the length that the sender
-    /// has declared, if any. `finish` is called between the end of the body and the commit.
+    /// has declared, if any. `finish` gets the MD5 of the body, between its end and the commit.
     ///
     /// All uploads of a client and its access keys share one budget of memory. Concurrent objects of
     /// up to 256 KiB share a request.
@@ -65,12 +65,16 @@ impl<'a> Objects<'a> {
         target: &ObjectTarget,
         body: impl Stream<Item = Result<Bytes>> + Send + Unpin,
         size: Option<u64>,
-        finish: impl FnOnce() -> Result<ObjectAttrs> + Send,
+        finish: impl FnOnce([u8; 16]) -> Result<ObjectAttrs> + Send,
     ) -> Result<OpOutput> {
+        let md5 = self.client.memory().md5.hasher(self.client.env());
         let reserve = |upload| target.reserve(upload);
-        let put = |data, hash| Ok(target.put(data, hash, finish()?));
+        let put = |data, hash| Ok(target.put(data, hash, finish(md5.digest())?));
         let body = UploadSource::body(body.boxed(), size, false);
-        let options = StoreOptions::default();
+        let options = StoreOptions {
+            md5: Some(&md5),
+            ..StoreOptions::default()
+        };
         let done = self.put_body(&target.path, body, options, &reserve, Box::new(put));
         done.await
     }
@@ -139,6 +143,9 @@ impl<'a> Objects<'a> {
             let small = body.read_if_small(self.client.env(), self.client.embedded_bytes_max());
             if let Some(bytes) = small.await? {
                 let hash = options.hashes_content.then(|| ChunkHash::of(&bytes));
+                if let Some(md5) = options.md5 {
+                    md5.update(bytes.clone()).await;
+                }
                 let op = commit(bytes.into(), hash)?;
                 return self.rpc.change_shared(op).await;
             }

@@ -50,7 +50,7 @@ fn attrs(seed: u8) -> ObjectAttrs {
 
 async fn put_body(client: &Client, at: &str, body: Body, size: Option<u64>) -> Result<ETag> {
     let target = target(at);
-    let put = client.objects().put(&target, body, size, || Ok(attrs(1)));
+    let put = client.objects().put(&target, body, size, |_| Ok(attrs(1)));
     Ok(put.await?.etag)
 }
 
@@ -154,7 +154,7 @@ async fn a_body_is_verified_before_the_commit() {
         let put = put_body(&client, "/d/f", failing.boxed(), Some(size)).await;
         assert_eq!(put.unwrap_err().message, "cut off");
         let to = target("/d/f");
-        let reject = || Err(Error::usage("bad digest"));
+        let reject = |_| Err(Error::usage("bad digest"));
         let put = client.objects().put(&to, body(&data), None, reject).await;
         assert_eq!(put.unwrap_err().message, "bad digest");
         let missing = open(&client, "/d/f").await.unwrap_err();
@@ -172,7 +172,7 @@ async fn a_large_body_that_would_be_rejected_is_not_read() {
     };
     let put = client
         .objects()
-        .put(&to, stream::pending(), Some(MIB), || Ok(attrs(2)));
+        .put(&to, stream::pending(), Some(MIB), |_| Ok(attrs(2)));
     let put = timeout(Duration::from_secs(60), put).await.unwrap();
     assert_eq!(put.unwrap_err().code, Code::Exists);
 }

@@ -1,6 +1,7 @@
 //! Building blocks that uploads and downloads share.
 //!
 //! - `tree_hash`: a file's hash from those of its chunks
+//! - `md5`: the ETags of concurrent uploads of objects
 //! - `memory`: the pool from which all transfers take their memory
 //! - `pacer`, with `gate`: the chunks in flight and the bandwidth of a transfer
 //! - `local`, `sparse`: reads of local files
@@ -15,6 +16,7 @@
 pub(crate) mod exclude;
 mod gate;
 pub(crate) mod local;
+pub(crate) mod md5;
 pub(crate) mod memory;
 pub(crate) mod owners;
 pub(crate) mod pacer;

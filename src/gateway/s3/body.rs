@@ -1,5 +1,6 @@
 //! A request body that verifies itself. Its stream ends without an error only if the length, the
-//! signature, `Content-MD5` and the checksum all hold, and an upload commits only after that end.
+//! signature and the checksum all hold, and an upload commits only after that end. The upload computes
+//! the MD5, and gets its ETag only from the call that compares that with `Content-MD5`.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,7 +11,6 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use dfs_client::Error;
 use dfs_client::limits::GIB;
-use fast_md5::Md5;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
@@ -85,17 +85,39 @@ pub(crate) struct Digests {
     pub(crate) checksum: Option<Checksum>,
 }
 
+/// A body that has passed all checks but that of its MD5.
+#[derive(Clone, Debug)]
+pub(crate) struct Checked {
+    declared_md5: Option<[u8; 16]>,
+    checksum: Option<Checksum>,
+}
+
+impl Checked {
+    /// Compares the MD5 of the body with `Content-MD5`.
+    pub(crate) fn with_md5(self, md5: [u8; 16]) -> S3Result<Digests> {
+        if self.declared_md5.is_some_and(|declared| declared != md5) {
+            return Err(mismatch("Content-MD5"));
+        }
+        let checksum = self.checksum;
+        Ok(Digests { md5, checksum })
+    }
+}
+
 /// Tells the outcome of a [`Body`] after the upload has consumed it.
 #[derive(Clone, Default)]
-pub(crate) struct Verdict(Arc<Mutex<Option<S3Result<Digests>>>>);
+pub(crate) struct Verdict(Arc<Mutex<Option<S3Result<Checked>>>>);
 
 impl Verdict {
-    /// Returns the digests. Fails unless the body has ended without an error.
-    pub(crate) fn digests(&self) -> dfs_client::Result<Digests> {
-        match &*self.0.lock() {
-            Some(Ok(digests)) => Ok(digests.clone()),
-            _ => Err(Error::failed("the request body was not verified")),
-        }
+    /// Returns the digests. Fails unless the body has ended without an error, and may have this MD5.
+    pub(crate) fn digests(&self, md5: [u8; 16]) -> dfs_client::Result<Digests> {
+        let mut outcome = self.0.lock();
+        let Some(Ok(checked)) = &*outcome else {
+            return Err(Error::failed("the request body was not verified"));
+        };
+        checked.clone().with_md5(md5).map_err(|failure| {
+            *outcome = Some(Err(failure));
+            rejected()
+        })
     }
 
     /// Takes the reason why the body was rejected, if it was.
@@ -210,13 +232,12 @@ impl Stream for Body {
         let failed = outcome.is_err();
         this.checks = None;
         *this.verdict.0.lock() = Some(outcome);
-        Poll::Ready(failed.then(|| Err(Error::usage("the request body was rejected"))))
+        Poll::Ready(failed.then(|| Err(rejected())))
     }
 }
 
-/// The digests that a request declares, and those of the bytes so far.
+/// The digests that a request declares, and the checksum of the bytes so far.
 pub(crate) struct Checks {
-    md5: Md5,
     hasher: Option<Hasher>,
     declared_md5: Option<[u8; 16]>,
     declared: Option<Checksum>,
@@ -251,7 +272,6 @@ impl Checks {
             ));
         }
         Ok(Checks {
-            md5: Md5::new(),
             hasher: algorithm.map(Hasher::new),
             declared_md5: declared_md5(headers)?,
             declared,
@@ -260,24 +280,13 @@ impl Checks {
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {
-        self.md5.update(bytes);
         if let Some(hasher) = &mut self.hasher {
             hasher.update(bytes);
         }
     }
 
-    /// Compares the digests after the last byte.
-    pub(crate) fn finish(self, trailers: &HeaderMap) -> S3Result<Digests> {
-        let mismatch = |header: &str| {
-            s3_error!(
-                BadDigest,
-                "the body does not match {header}; nothing was stored, so send it again"
-            )
-        };
-        let md5 = self.md5.finalize();
-        if self.declared_md5.is_some_and(|declared| declared != md5) {
-            return Err(mismatch("Content-MD5"));
-        }
+    /// Compares the checksum after the last byte.
+    pub(crate) fn finish(self, trailers: &HeaderMap) -> S3Result<Checked> {
         let trailing = Checksum::from_headers(trailers)?;
         if let (Some(algorithm), None) = (self.trailer, &trailing) {
             return Err(s3_error!(
@@ -292,8 +301,23 @@ impl Checks {
                 return Err(mismatch(declared.algorithm.header()));
             }
         }
-        Ok(Digests { md5, checksum })
+        Ok(Checked {
+            declared_md5: self.declared_md5,
+            checksum,
+        })
     }
+}
+
+fn mismatch(header: &str) -> S3Error {
+    s3_error!(
+        BadDigest,
+        "the body does not match {header}; nothing was stored, so send it again"
+    )
+}
+
+/// Returns the error that stops an upload. Its client gets [`Verdict::failure`] instead.
+fn rejected() -> Error {
+    Error::usage("the request body was rejected")
 }
 
 fn declared_size(headers: &HeaderMap) -> S3Result<u64> {
@@ -344,10 +368,12 @@ mod tests {
         }
         let blob = s3s::Body::from("abc".to_owned()).into();
         let (body, verdict) = verified(Some(blob), &map, None, None).unwrap();
-        assert!(verdict.digests().is_err(), "no digests before the end");
+        let md5 = md5_many::md5(b"abc");
+        assert!(verdict.digests(md5).is_err(), "no digests before the end");
         let pieces: Vec<_> = body.collect().await;
-        let failed = pieces.last().unwrap().is_err();
-        assert_eq!(verdict.digests().is_err(), failed);
+        let failed = verdict.digests(md5).is_err();
+        let is_seen_later = map.contains_key("content-md5");
+        assert_eq!(pieces.last().unwrap().is_err(), failed && !is_seen_later);
         let failure = verdict.failure();
         assert_eq!(failure.is_some(), failed);
         failure.map(|error| error.code().as_str().to_owned())
@@ -363,7 +389,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_contradicts_its_headers_ends_with_an_error() {
+    async fn a_body_that_contradicts_its_headers_has_no_digests() {
         for (header, name) in [
             (("content-length", "2"), "IncompleteBody"),
             (("content-length", "4"), "IncompleteBody"),

@@ -100,7 +100,7 @@ async fn start_multipart(cluster: &Cluster, to: &str) {
         let body = futures::stream::iter([Ok(part.into())]);
         let stored = client
             .objects()
-            .upload_part(&upload, number, body, PART_BYTES / 2, || {
+            .upload_part(&upload, number, body, PART_BYTES / 2, |_| {
                 Ok(PartDigests::default())
             });
         stored.await.unwrap();

@@ -1,5 +1,6 @@
 //! The named shares of a client's transfer memory.
 
+use crate::transfer::md5::Md5Batcher;
 use crate::transfer::memory::share::{MemoryShare, SHARE_BYTES_MIN, ShareStats};
 use dfs_core::limits::WINDOW_BYTES_DEFAULT;
 use dfs_env::metrics::RegisterValues;
@@ -22,6 +23,8 @@ pub struct MemoryPool {
     pub(crate) read: MemoryShare,
     /// Chunks that are being filled, sent or staged.
     pub(crate) upload: MemoryShare,
+    /// The chunks of `upload` that wait for their MD5.
+    pub(crate) md5: Arc<Md5Batcher>,
     shares: Arc<Mutex<BTreeMap<&'static str, MemoryShare>>>,
     sends: Arc<Semaphore>,
 }
@@ -35,6 +38,7 @@ impl MemoryPool {
         MemoryPool {
             read,
             upload,
+            md5: Arc::default(),
             shares: Arc::new(Mutex::new(shares.into())),
             sends: Arc::new(Semaphore::new(SENDS_MAX)),
         }

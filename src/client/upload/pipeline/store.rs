@@ -2,6 +2,7 @@
 //! parallel. Every chunk that the client writes passes through `Pipeline::store_part`.
 
 use crate::api::error::is_transient;
+use crate::transfer::md5::Md5Hasher;
 use crate::transfer::memory::ShareMember;
 use crate::transfer::progress::{NoProgress, Progress};
 use crate::transfer::tree_hash::{FileHasher, PartHasher};
@@ -42,6 +43,8 @@ pub(crate) enum LastChunk {
 pub(crate) struct StoreOptions<'a> {
     /// Computes the hash of the entire content, unless it has holes.
     pub(crate) hashes_content: bool,
+    /// Gets the bytes of a body.
+    pub(crate) md5: Option<&'a Md5Hasher>,
     pub(crate) last_chunk: LastChunk,
     /// The target probably does not exist.
     pub(crate) is_new_file: bool,
@@ -246,6 +249,10 @@ impl<'a> Pipeline<'a> {
         } else {
             PartHasher::default()
         };
+        let md5_update = match (self.options.md5, &bytes) {
+            (Some(md5), PartBytes::InMemory(bytes)) => Some(md5.update(bytes.clone())),
+            _ => None,
+        };
         let store = async move {
             let upload = self.upload;
             let options = &self.options;
@@ -275,6 +282,9 @@ impl<'a> Pipeline<'a> {
             if !is_held {
                 upload.stage_chunk(base + span.start, &mut chunk).await?;
             }
+            if let Some(update) = md5_update {
+                update.await;
+            }
             Ok(StoredPart {
                 span,
                 chunk: chunk.range,
@@ -292,6 +302,7 @@ impl Default for StoreOptions<'_> {
     fn default() -> Self {
         StoreOptions {
             hashes_content: true,
+            md5: None,
             last_chunk: LastChunk::InCommit,
             is_new_file: true,
             unknown_chunk: None,

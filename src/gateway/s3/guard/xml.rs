@@ -1,6 +1,7 @@
 //! Pure: the checks of an XML body that s3s lacks.
 
 use http::{HeaderMap, Method};
+use md5_many::Md5State;
 use s3s::xml::{DeError, Deserializer};
 use s3s::{S3Result, dto, s3_error};
 
@@ -35,6 +36,7 @@ const CHECKED: &[&str] = &[
 /// s3s parses XML without comparing it with its digests, and drops some of its text.
 pub(super) struct XmlChecks {
     digests: Checks,
+    md5: Md5State,
     /// The bytes that arrived last.
     recent: [u8; 3],
     /// The elements that have started.
@@ -61,6 +63,7 @@ impl XmlChecks {
         let recent = [0; 3];
         Some(digests.map(|digests| XmlChecks {
             digests,
+            md5: Md5State::new(),
             recent,
             elements: 0,
         }))
@@ -69,6 +72,7 @@ impl XmlChecks {
     /// Takes the next bytes. Fails with 501 at a CDATA section, and with 400 at too many elements.
     pub(super) fn update(&mut self, bytes: &[u8]) -> S3Result<()> {
         self.digests.update(bytes);
+        self.md5.update(bytes);
         for byte in bytes {
             self.recent = [self.recent[1], self.recent[2], *byte];
             if self.recent == CDATA_START {
@@ -87,7 +91,8 @@ impl XmlChecks {
 
     /// Compares the digests after the last byte.
     pub(super) fn finish(self) -> S3Result<()> {
-        self.digests.finish(&HeaderMap::new()).map(drop)
+        let checked = self.digests.finish(&HeaderMap::new())?;
+        checked.with_md5(self.md5.finalize()).map(drop)
     }
 }
 

@@ -136,7 +136,7 @@ fn is_customer_key_intact(headers: &HeaderMap) -> bool {
             .ok()
     };
     let sent = decoded("key").zip(decoded("key-md5"));
-    sent.is_some_and(|(key, md5)| md5 == fast_md5::digest(&key))
+    sent.is_some_and(|(key, md5)| md5 == md5_many::md5(&key))
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub(crate) async fn complete_multipart_upload(
     )?;
     let md5s: Vec<[u8; 16]> = named.iter().map(|part| part.md5).collect();
     let content = S3Checksum {
-        md5: fast_md5::digest(md5s.as_flattened()),
+        md5: md5_many::md5(md5s.as_flattened()),
         parts: named.len() as u16,
     };
     let done = match commit(&cx, &target, &input, headers, &named, content).await? {

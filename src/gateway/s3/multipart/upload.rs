@@ -90,17 +90,18 @@ pub(crate) async fn upload_part(
     let (body, verdict) =
         body::verified(input.body, &req.headers, req.trailing_headers, algorithm)?;
     let size = body.size();
-    let finish = || verdict.digests().map(|it| stored(&it));
+    let mut digests = None;
+    let finish = |md5| Ok(stored(digests.insert(verdict.digests(md5)?)));
     let uploaded = cx
         .objects()
         .upload_part(&target.upload, number, body, size, finish);
-    let digests = match uploaded.await.and_then(|()| verdict.digests()) {
-        Ok(digests) => digests,
-        Err(error) => match verdict.failure() {
-            Some(failure) => return Err(failure),
-            None => return Err(target.error(&cx, error).await),
-        },
-    };
+    if let Err(error) = uploaded.await {
+        return Err(match verdict.failure() {
+            Some(failure) => failure,
+            None => target.error(&cx, error).await,
+        });
+    }
+    let digests = digests.expect("the part was stored with them");
     let mut output = UploadPartOutput {
         e_tag: Some(part_etag(&digests)),
         ..UploadPartOutput::default()
@@ -130,9 +131,9 @@ pub(crate) async fn upload_part_copy(
     body::require_copyable(size)?;
     let body = source.read(range).map_err(|error| from.read_error(error))?;
     let body = body.inspect_ok(|piece| checks.lock().iter_mut().for_each(|it| it.update(piece)));
-    let finish = || {
+    let finish = |md5| {
         let checks = checks.lock().take().expect("a body ends only once");
-        let computed = checks.finish(&HeaderMap::new());
+        let computed = (checks.finish(&HeaderMap::new())).and_then(|it| it.with_md5(md5));
         Ok(stored(
             digests.insert(computed.expect("no digest was declared")),
         ))

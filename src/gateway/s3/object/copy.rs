@@ -5,6 +5,7 @@ use dfs_client::types::{Precondition, S3Checksum, Xattrs};
 use dfs_client::{Object, ObjectAttrs, ObjectTarget, TagsWithheld};
 use futures::TryStreamExt;
 use http::HeaderMap;
+use md5_many::Md5State;
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
 use crate::body::{Checks, require_copyable};
@@ -144,11 +145,13 @@ async fn rehash(
     let none = HeaderMap::new();
     let failed = |error| from.read_error(error);
     let mut checks = Checks::new(&none, algorithm)?;
+    let mut md5 = Md5State::new();
     let mut content = source.read(0..source.file().size).map_err(failed)?;
     while let Some(bytes) = content.try_next().await.map_err(failed)? {
         checks.update(&bytes);
+        md5.update(&bytes);
     }
-    let digests = checks.finish(&none)?;
+    let digests = checks.finish(&none)?.with_md5(md5.finalize())?;
     let md5 = digests.md5;
     let content = *attrs.checksum.insert(S3Checksum { md5, parts: 0 });
     if let Some(checksum) = &digests.checksum {

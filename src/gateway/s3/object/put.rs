@@ -32,20 +32,24 @@ pub(crate) async fn put_object(
     }
     let expiration =
         size.and_then(|size| expiration::of_object(&cx, &key, cx.now(), size, &xattrs));
+    let to_s3 = |error| verdict.failure().unwrap_or_else(|| key.error(error));
     let mut version_id = None;
-    let stored = if key.is_marker {
-        match body.try_for_each(|_| async { Ok(()) }).await {
-            Ok(()) => cx.put_marker(&key, precondition, xattrs, acl).await,
-            rejected => rejected,
-        }
+    let digests = if key.is_marker {
+        let ended = body.try_for_each(|_| async { Ok(()) }).await;
+        let digests = ended.and_then(|()| verdict.digests(md5_many::md5(b"")));
+        let digests = digests.map_err(to_s3)?;
+        let put = cx.put_marker(&key, precondition, xattrs, acl);
+        put.await.map_err(to_s3)?;
+        digests
     } else {
         let target = ObjectTarget {
             bucket: key.bucket.clone(),
             path: key.path.clone(),
             precondition,
         };
-        let finish = || {
-            let digests = verdict.digests()?;
+        let mut committed = None;
+        let finish = |md5| {
+            let digests = committed.insert(verdict.digests(md5)?);
             let content = whole(digests.md5);
             if let Some(checksum) = &digests.checksum {
                 metadata::set_checksum(&mut xattrs, checksum, content);
@@ -59,11 +63,9 @@ pub(crate) async fn put_object(
             })
         };
         let put = cx.objects().put(&target, body, size, finish);
-        put.await
-            .map(|output| version_id = etag::written_id(&output))
+        version_id = etag::written_id(&put.await.map_err(to_s3)?);
+        committed.expect("the object was stored with them")
     };
-    let to_s3 = |error| verdict.failure().unwrap_or_else(|| key.error(error));
-    let digests = stored.and_then(|()| verdict.digests()).map_err(to_s3)?;
     let mut response = S3Response::new(dto::PutObjectOutput {
         e_tag: Some(etag::of_checksum(whole(digests.md5))),
         version_id,

@@ -109,7 +109,7 @@ async fn put_part(session: &Session, rng: &mut StdRng, upload: &mut Multipart) -
     let sent =
         (session.client)
             .objects()
-            .upload_part(&upload.reference, number, body, size, || Ok(digests));
+            .upload_part(&upload.reference, number, body, size, |_| Ok(digests));
     let sent = Box::pin(sent).await;
     let part = upload.parts.entry(number).or_default();
     match &sent {

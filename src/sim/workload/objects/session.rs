@@ -195,7 +195,7 @@ impl Session {
                     let body = stream::iter([Ok(bytes)]);
                     client
                         .objects()
-                        .put(&target, body, size, || Ok(attrs))
+                        .put(&target, body, size, |_| Ok(attrs))
                         .await?
                 }
             };

@@ -215,7 +215,7 @@ impl Versions {
         let body = futures::stream::iter([Ok(content.clone())]);
         let output = client
             .objects()
-            .put(&target, body, Some(content.len() as u64), || Ok(attrs))
+            .put(&target, body, Some(content.len() as u64), |_| Ok(attrs))
             .await?;
         self.acknowledge(file, output.etag, Some(content), locked_until);
         Ok(())

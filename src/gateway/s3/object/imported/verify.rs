@@ -7,8 +7,8 @@
 use dfs_client::limits::PARTS_MAX;
 use dfs_client::types::{S3Checksum, Xattrs};
 use dfs_client::{Error, ObjectAttrs, Result};
-use fast_md5::Md5;
 use http::HeaderMap;
+use md5_many::Md5State;
 
 use crate::headers::checksum::{Checksum, Hasher};
 use crate::headers::{etag, metadata};
@@ -33,7 +33,7 @@ pub struct Verifier {
     finished_md5s: Vec<u8>,
     /// The length and the digests of the current part so far.
     part_bytes: u64,
-    part_md5: Md5,
+    part_md5: Md5State,
     part_hasher: Option<Hasher>,
 }
 
@@ -63,7 +63,7 @@ impl Verifier {
             finished: Vec::new(),
             finished_md5s: Vec::new(),
             part_bytes: 0,
-            part_md5: Md5::new(),
+            part_md5: Md5State::new(),
         }
     }
 
@@ -133,7 +133,7 @@ impl Verifier {
     }
 
     fn finish_part(&mut self) {
-        let md5 = std::mem::replace(&mut self.part_md5, Md5::new());
+        let md5 = std::mem::take(&mut self.part_md5);
         self.finished_md5s.extend(md5.finalize());
         let checksum = self.part_hasher.take().map(Hasher::finish);
         self.part_hasher = checksum.as_ref().map(|it| Hasher::new(it.algorithm));
@@ -149,7 +149,7 @@ impl Verifier {
         if etag.parts == 0 {
             return *md5s == etag.md5;
         }
-        fast_md5::digest(md5s) == etag.md5
+        md5_many::md5(md5s) == etag.md5
     }
 
     /// Returns the source's checksum if it is that of all bytes, or of the parts' checksums. Not all
