@@ -7,11 +7,11 @@ use rustls_pki_types::CertificateDer;
 use std::fmt;
 
 /// The protocol of client operations. Nodes and users may use it.
-pub const ALPN_CLIENT: &[u8] = b"dfs-client/10";
+pub const ALPN_CLIENT: &[u8] = b"dfs-client/11";
 /// The protocol between nodes. Only nodes may use it.
-pub const ALPN_NODE: &[u8] = b"dfs-node/10";
+pub const ALPN_NODE: &[u8] = b"dfs-node/11";
 /// The protocol for getting a certificate. A peer without a certificate may use it.
-pub const ALPN_JOIN: &[u8] = b"dfs-join/10";
+pub const ALPN_JOIN: &[u8] = b"dfs-join/11";
 
 /// The other end of a connection, as identified by its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub enum Peer {
         /// When the certificate expires. A connection may last longer.
         expires: WallTime,
     },
-    /// A joiner without a certificate (`dfs-join/10` only).
+    /// A joiner without a certificate (`dfs-join/11` only).
     Anonymous,
 }
 
