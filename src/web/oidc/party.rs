@@ -16,7 +16,6 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// A key that the provider has withdrawn works for this long.
 const FRESH_FOR: Duration = Duration::from_secs(300);
@@ -24,9 +23,6 @@ const FRESH_FOR: Duration = Duration::from_secs(300);
 const USABLE_FOR: Duration = Duration::from_secs(3_600);
 /// The shortest time between two fetches. Anyone can send a token with an unknown key id.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Requests that wait for one provider's keys. Anyone can send a token that names an unknown key, and
-/// those must leave room for the sign-ins that need no fetch.
-const WAITING_MAX: usize = 16;
 
 /// The client of all providers.
 pub struct RelyingParty {
@@ -36,22 +32,12 @@ pub struct RelyingParty {
     caches: Mutex<BTreeMap<String, Arc<Cache>>>,
 }
 
+#[derive(Default)]
 struct Cache {
     /// With the uptime at which it was fetched.
     published: Mutex<Option<(Duration, Arc<Published>)>>,
     /// Held during a fetch. Has the end and the result of the previous one.
     last_fetch: tokio::sync::Mutex<Option<(Duration, Result<Arc<Published>>)>>,
-    waiting: Semaphore,
-}
-
-impl Default for Cache {
-    fn default() -> Cache {
-        Cache {
-            published: Mutex::default(),
-            last_fetch: tokio::sync::Mutex::default(),
-            waiting: Semaphore::new(WAITING_MAX),
-        }
-    }
 }
 
 /// What a provider publishes.
@@ -165,12 +151,8 @@ impl RelyingParty {
             .clone()
     }
 
-    /// Fetches unless another request has just done so.
+    /// Fetches unless another request has just done so. So any number of requests wait for one fetch.
     async fn renew(&self, cache: &Cache, issuer: &str) -> Result<Arc<Published>> {
-        let Ok(_place) = cache.waiting.try_acquire() else {
-            let error = Error::unavailable("too many sign-ins wait for the provider's keys");
-            return Err(error.hint("try again"));
-        };
         let asked_at = self.env.clock.now();
         let mut last = cache.last_fetch.lock().await;
         if let Some((ended_at, result)) = &*last {
