@@ -20,6 +20,8 @@ use zeroize::Zeroizing;
 const VERSION: u8 = 1;
 const ID_DIGITS: usize = 17;
 const SECRET_BYTES: usize = 20;
+/// What an older cipher is bound to. No access key has an id with a space.
+const OLDER_CIPHER_ID: &str = "older cipher";
 
 /// Returns the id of the access key that is created with this random nonce.
 pub fn access_key_id(nonce: &[u8; 16]) -> String {
@@ -99,6 +101,19 @@ impl AccessKeyCipher {
             Error::corrupt(format!("cannot decrypt the secret of access key {id}"))
                 .hint("remove the key and create another")
         })
+    }
+
+    /// Seals the key of an older cipher, so that what it has sealed stays readable.
+    pub fn seal_older(&self, rng: &dyn Rng, older: &AccessKeyCipher) -> Vec<u8> {
+        let hex = blake3::Hash::from_bytes(*older.key).to_hex();
+        self.seal(rng, Uid(0), OLDER_CIPHER_ID, &SecretKey::new(hex.as_str()))
+    }
+
+    /// Reverses [`AccessKeyCipher::seal_older`]; `None`: this cipher has not sealed it.
+    pub fn open_older(&self, sealed: &[u8]) -> Option<AccessKeyCipher> {
+        let hex = self.open(Uid(0), OLDER_CIPHER_ID, sealed).ok()?;
+        let key = blake3::Hash::from_hex(hex.expose()).ok()?;
+        Some(AccessKeyCipher::from_key(key.as_bytes()))
     }
 
     fn cipher(&self) -> LessSafeKey {

@@ -25,6 +25,9 @@ pub struct CaState {
     pub rotation: Option<Rotation>,
     /// The ticket keys before this epoch date from an old CA, and have not been dropped yet.
     pub first_new_ticket_key: Option<u64>,
+    /// The ciphers of the CAs that the last rotation has replaced, newest first, each sealed by that of
+    /// `signer`. They open the refresh tokens of sign-ins, which are too many to seal again at once.
+    pub older_ciphers: Vec<Bytes>,
 }
 
 impl Extension for CaState {

@@ -257,6 +257,8 @@ pub struct StoredStep {
     pub nodes: Vec<NodeId>,
     /// After `Trust`: the id of each access key, and its secret under the new key-encryption key.
     pub resealed: Vec<(String, Bytes)>,
+    /// After `Trust`: the next [`CaState::older_ciphers`](dfs_proto::ca::CaState::older_ciphers).
+    pub older_ciphers: Vec<Bytes>,
     /// The version of the cluster view that had those keys.
     pub view_version: u64,
     /// After `Exclude`: the next ticket key.

@@ -144,6 +144,7 @@ impl RootBatch<'_> {
                     rotation.sealed_target.clone(),
                 );
                 state.signer = stored.target;
+                state.older_ciphers = stored.older_ciphers;
                 Step::Issue
             }
             Step::Issue => {

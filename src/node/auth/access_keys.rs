@@ -11,8 +11,11 @@ use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{CaGeneration, GroupId, KeyAction, SecretKey, WallTime};
 use dfs_identity::{AccessKeyCipher, access_key_id};
 use dfs_net::Peer;
+use dfs_proto::ca::CaState;
 use dfs_proto::sign_in::IdentityId;
-use dfs_proto::{AccessKey, ExportedKey, ImportedKey, KeyInfo, KeyScope, NewKey, call, key_id};
+use dfs_proto::{
+    AccessKey, ClusterView, ExportedKey, ImportedKey, KeyInfo, KeyScope, NewKey, call, key_id,
+};
 use dfs_root::{RootCommand, RootOutput};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -471,4 +474,14 @@ fn ensure_well_formed(id: &str, secret: &SecretKey) -> Result<()> {
         return Err(Error::usage(why).hint("give a file that contains only the secret"));
     }
     Ok(())
+}
+
+/// Returns the cipher of a view's CA, followed by those that it has replaced.
+pub(super) fn with_older_ciphers(
+    cipher: AccessKeyCipher,
+    view: &ClusterView,
+) -> impl Iterator<Item = AccessKeyCipher> {
+    let sealed = CaState::of(&view.extensions).older_ciphers;
+    let older = Vec::from_iter(sealed.iter().filter_map(|it| cipher.open_older(it)));
+    [cipher].into_iter().chain(older)
 }

@@ -167,10 +167,12 @@ impl Auth {
         let lifetime_ms = provider.lifetime_ms;
         let mut expires = record.info.expires;
         let left_ms = u64::try_from(expires.0 - self.env.clock.wall().0).unwrap_or(0);
-        // Clients renew at half of the lifetime.
-        if !(lifetime_ms * 2 / 3..=lifetime_ms).contains(&left_ms) {
+        // Clients renew at half of the lifetime, and when the CA is replaced.
+        let is_recent = (lifetime_ms * 2 / 3..=lifetime_ms).contains(&left_ms);
+        let token = self.open_refresh_token(&record).await;
+        if !is_recent || token.as_ref().is_ok_and(|it| it.has_old_cipher) {
             expires = self
-                .confirm_identity(&provider, &binding.subject, record)
+                .confirm_identity(&provider, &binding.subject, &record.info, token?.secret)
                 .await?
                 .expires;
         }

@@ -1,6 +1,7 @@
 //! Signs in the users of OpenID Connect providers. Any node serves any step, for its gateways. The root
 //! group is written only for a new user, changed groups, or a new or renewed identity.
 
+use crate::auth::access_keys::with_older_ciphers;
 use crate::auth::audit::event::{Action, Actor, Event};
 use crate::auth::component::Auth;
 use crate::auth::sessions::full_scope;
@@ -28,6 +29,13 @@ enum Recorded {
     Always,
     /// Some clients present a web token before every request.
     IfChanged,
+}
+
+/// The provider's token with which an identity is renewed.
+pub(super) struct RefreshToken {
+    pub secret: SecretKey,
+    /// It was sealed before the last rotation of the CA, and the next one would make it unreadable.
+    pub has_old_cipher: bool,
 }
 
 impl Auth {
@@ -155,22 +163,15 @@ impl Auth {
         &self,
         provider: &Provider,
         subject: &str,
-        old: IdentityRecord,
+        old: &IdentityInfo,
+        token: SecretKey,
     ) -> Result<IdentityInfo> {
-        let id = old.info.id;
-        let Some(token) = old
-            .sealed_refresh_token
-            .and_then(|it| self.open_refresh_token(id, &it))
-        else {
-            let why = "the cluster has no refresh token of the provider for this sign-in";
-            return Err(Error::new(Code::Denied, why).hint("run `dfs login --sso` again"));
-        };
         let mut confirmed = self
             .relying_party()?
             .refresh(provider, subject, token.expose())
             .await?;
         confirmed.refresh_token.get_or_insert(token);
-        self.record_sign_in(provider, confirmed, id, &old.info.device)
+        self.record_sign_in(provider, confirmed, old.id, &old.device)
             .await
     }
 
@@ -310,14 +311,28 @@ impl Auth {
         admit(user.name)
     }
 
-    /// Each renewal seals the token again, so it outlasts a rotation of the CA if its device is in use.
-    fn open_refresh_token(&self, id: IdentityId, sealed: &[u8]) -> Option<SecretKey> {
-        let open = |kek| {
-            AccessKeyCipher::derive(kek)
-                .open(Uid(0), &id.to_string(), sealed)
-                .ok()
+    /// Decrypts the refresh token of an identity.
+    ///
+    /// # Errors
+    /// `denied` if it has none that can be read.
+    pub(super) async fn open_refresh_token(&self, record: &IdentityRecord) -> Result<RefreshToken> {
+        // The token may have been sealed under a CA that the view does not have yet.
+        self.cluster.refresh_view_from_replica().await?;
+        let view = self.cluster.view();
+        let cipher = self.access_key_cipher(&view.cluster.ca).await?;
+        let id = record.info.id.to_string();
+        let open = |(age, cipher): (usize, AccessKeyCipher)| {
+            let sealed = record.sealed_refresh_token.as_ref()?;
+            Some(RefreshToken {
+                secret: cipher.open(Uid(0), &id, sealed).ok()?,
+                has_old_cipher: age > 0,
+            })
         };
-        self.identity.keks.lock().iter().find_map(open)
+        let mut ciphers = with_older_ciphers(cipher, &view.cluster).enumerate();
+        ciphers.find_map(open).ok_or_else(|| {
+            let why = "the cluster has no refresh token of the provider for this sign-in";
+            Error::new(Code::Denied, why).hint("run `dfs login --sso` again")
+        })
     }
 
     fn end_of_lifetime(&self, provider: &Provider) -> WallTime {

@@ -103,6 +103,7 @@ impl Records {
             step: self.step().unwrap(),
             nodes: nodes.iter().copied().map(NodeId).collect(),
             resealed: vec![("K".into(), Bytes::from_static(b"new"))],
+            older_ciphers: vec![Bytes::from_static(b"older")],
             view_version: self.version(),
             ticket_key: Some(TicketKey {
                 epoch,

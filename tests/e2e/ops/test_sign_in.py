@@ -271,6 +271,33 @@ def test_a_rotation_of_the_ca_keeps_revocations_and_sign_ins_and_ends_sessions(p
         assert is_locked_out(cluster, identity)
 
 
+def test_the_provider_still_renews_a_sign_in_after_rotations_of_the_ca(provider):
+    cluster = provider.cluster
+    provider.set_account("u1", "ann", ["eng"])
+    ann, _ = provider.login("u1", "ann.dfs")
+
+    def expiry():
+        (identity,) = cluster.json(*ann, "identity", "ls")
+        return identity["expires"]
+
+    for _ in range(2):
+        before = expiry()
+        cluster.dfs("ca", "rotate", "--yes")
+        until(lambda before=before: expiry() > before, "the provider has confirmed the sign-in")
+        cluster.dfs("ca", "rotate", "--finish", "--yes")
+
+
+def test_jobs_that_start_together_all_wait_for_the_keys_of_the_provider(provider):
+    cluster = provider.cluster
+    with_web_token(cluster, provider.token("u1", groups=["eng"]))
+    provider.rotate_key()
+    headers = {"authorization": provider.token("u1", groups=["eng"])}
+    jobs = [cluster.start_raw("GET", "/_dfs/credentials", headers=headers, signed=False) for _ in range(100)]
+    for job in jobs:
+        with job, job.makefile("rb") as response:
+            assert response.readline().split()[1] == b"200"
+
+
 def test_a_job_gets_a_session_only_for_a_valid_token(provider):
     cluster = provider.cluster
     job = "system:serviceaccount:ml:train"

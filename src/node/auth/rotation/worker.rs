@@ -1,6 +1,7 @@
 //! Drives a CA rotation on the root leader. The leader calls each node at its registered address, so
 //! no node obtains a new key or certificate by presenting an old one.
 
+use crate::auth::access_keys::with_older_ciphers;
 use crate::auth::component::Auth;
 use crate::auth::step_progress::Receiver;
 use crate::replica::group::RootGroup;
@@ -206,10 +207,16 @@ impl Auth {
         nodes: Vec<NodeId>,
     ) -> Result<StoredStep> {
         let view = root.cluster_view()?;
-        let resealed = match rotation.step {
-            Step::Trust => self.reseal_access_keys(&view, kek)?,
-            _ => Vec::new(),
-        };
+        let mut resealed = Vec::new();
+        let mut older_ciphers = Vec::new();
+        if rotation.step == Step::Trust {
+            let old = AccessKeyCipher::derive(&self.unseal(&view.sealed_ca)?.1);
+            let new = AccessKeyCipher::derive(kek);
+            resealed = self.reseal_access_keys(&view, &old, &new);
+            // A rotation that has started again replaces several CAs.
+            let replaced = with_older_ciphers(old, &view).take(rotation.older.len());
+            older_ciphers.extend(replaced.map(|it| new.seal_older(&*self.env.rng, &it).into()));
+        }
         let ticket_key = (rotation.step == Step::Exclude).then(|| {
             let mut key = [0; 32];
             self.env.rng.fill(&mut key);
@@ -224,20 +231,20 @@ impl Auth {
             step: rotation.step,
             nodes,
             resealed,
+            older_ciphers,
             view_version: view.version,
             ticket_key,
         })
     }
 
-    /// Seals the secrets of all access keys under a new KEK: at most 1.5 MB. A secret that cannot be
+    /// Seals the secrets of all access keys with a new cipher: at most 1.5 MB. A secret that cannot be
     /// decrypted stays unusable.
     fn reseal_access_keys(
         &self,
         view: &ClusterView,
-        kek: &KeyEncryptionKey,
-    ) -> Result<Vec<(String, Bytes)>> {
-        let old = AccessKeyCipher::derive(&self.unseal(&view.sealed_ca)?.1);
-        let new = AccessKeyCipher::derive(kek);
+        old: &AccessKeyCipher,
+        new: &AccessKeyCipher,
+    ) -> Vec<(String, Bytes)> {
         let mut resealed = Vec::new();
         for user in &view.accounts.users {
             for key in user.access_keys() {
@@ -247,7 +254,7 @@ impl Auth {
                 }
             }
         }
-        Ok(resealed)
+        resealed
     }
 
     /// Drops the ticket keys before `epoch` once the tickets that they have signed have expired.
