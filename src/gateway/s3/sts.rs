@@ -9,7 +9,7 @@ use dfs_client::sign_in::{NewSession, SessionCredentials, SignInRequest, SignInR
 use dfs_client::types::{DfsPath, SecretKey};
 use dfs_client::{Code, Error, admin};
 use dfs_gateway_server::{Key as AccessKey, Peer};
-use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE};
+use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use s3s::{Body, HttpResponse, S3Error, S3Request, S3Result, s3_error};
@@ -73,10 +73,13 @@ impl Parameters {
     }
 
     /// Such as `PolicyArns` and `TokenCode` would restrict the session, so they must not be ignored. The
-    /// SDK for JavaScript and that for Go send an empty list as an empty value.
+    /// SDK for JavaScript and that for Go send an empty list as an empty value. A body that is no form
+    /// also looks like an empty value, but has no such name.
     fn finish(mut self) -> S3Result<()> {
         self.take("Version");
-        match self.0.iter().find(|(_, value)| !value.is_empty()) {
+        let is_list = |name: &str| name.bytes().all(|it| it.is_ascii_alphanumeric());
+        let mut left = self.0.iter();
+        match left.find(|(name, value)| !value.is_empty() || !is_list(name)) {
             Some((name, _)) => Err(not_implemented(format_args!(
                 "the parameter {name:.40} of STS"
             ))),
@@ -187,6 +190,12 @@ async fn container_session(shared: &Shared, head: &Parts) -> S3Result<SessionCre
         .extensions
         .get::<Peer>()
         .expect("the listener adds it to every request");
+    let has_length = (head.headers.get(CONTENT_LENGTH)).is_some_and(|length| length != "0");
+    if has_length || head.headers.contains_key(TRANSFER_ENCODING) {
+        return Err(invalid(
+            "this request takes no body; put its parameters into the query",
+        ));
+    }
     let new = Parameters::parse(head.uri.query().unwrap_or_default(), &[])?
         .into_session(&shared.directory)?;
     let header = head

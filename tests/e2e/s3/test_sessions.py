@@ -5,6 +5,7 @@ import json
 import os
 import sys
 import time
+import urllib.parse
 import urllib.request
 
 import pytest
@@ -215,6 +216,15 @@ def test_no_restriction_of_a_session_is_ignored(cluster, parameters, code):
     assert failure(
         aws_client(cluster, "sts", cluster.admin_key).assume_role, **ROLE, **parameters
     ).startswith(code)
+
+
+def test_a_policy_in_a_body_that_is_not_read_as_a_form_is_not_ignored(cluster):
+    policy = json.dumps({"Statement": {"Effect": "Deny", "Action": "s3:*", "Resource": "*"}})
+    as_json = json.dumps({"Policy": policy}).encode()
+    assert cluster.raw("POST", "/?Action=AssumeRole", as_json).status == 501
+    form = urllib.parse.urlencode({"Policy": policy}).encode()
+    headers = {"authorization": cluster.admin_key.bearer, "content-length": len(form)}
+    assert cluster.raw("GET", "/_dfs/credentials", form, headers, signed=False).status == 400
 
 
 def test_sts_needs_the_right_secret(cluster):
