@@ -166,6 +166,7 @@ impl Connection {
             remote: self.remote,
             is_tls: self.is_tls,
             work: work.clone(),
+            closing: self.closing.clone(),
         });
         let id = RequestId::next(&self.env);
         head.extensions.insert(id);

@@ -7,6 +7,7 @@ use http::HeaderMap;
 use http::header::{REFERER, USER_AGENT};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 
 /// The sender of one request. Every request has it as an extension.
 #[derive(Clone)]
@@ -16,6 +17,7 @@ pub struct Peer {
     /// Whether the connection is encrypted.
     pub is_tls: bool,
     pub(crate) work: Arc<Work>,
+    pub(crate) closing: CancellationToken,
 }
 
 impl Peer {
@@ -41,5 +43,11 @@ impl Peer {
     /// [`Key::client`](crate::Key::client) obey it, so a handler needs it only for its own waits.
     pub fn cancellation(&self) -> &Cancellation {
         &self.work.cancellation
+    }
+
+    /// Returns the signal that the connection is to be closed, because the gateway stops or has too
+    /// many. A request that would otherwise wait or stream without a bound must end then.
+    pub fn closing(&self) -> &CancellationToken {
+        &self.closing
     }
 }

@@ -31,6 +31,11 @@ async fn respond(mut request: Request<RequestBody>) -> Response<Full<Bytes>> {
     let text = match path.as_str() {
         "/ignore" => "ignored".into(),
         "/large" => "x".repeat(1 << 20),
+        "/endless" => {
+            let peer = request.extensions().get::<Peer>().unwrap();
+            peer.closing().cancelled().await;
+            "closing".into()
+        }
         "/panic" => panic!("a planned panic"),
         _ => match request.body_mut().collect().await {
             Ok(body) => body.to_bytes().len().to_string(),
@@ -211,6 +216,30 @@ async fn a_change_runs_to_its_end_after_its_client_has_vanished() {
     sleep(SECOND).await;
     assert_eq!(permits.available_permits(), 0, "it counts as a connection");
     timeout(20 * SECOND, finished.notified()).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_endless_request_gives_way_to_a_new_connection() {
+    let listener = Listener::bind("127.0.0.1:0".parse().unwrap(), None, 1).unwrap();
+    let address = listener.address();
+    let env = env();
+    let stopping = CancellationToken::new();
+    let clients = async {
+        // The first response shows that the server has both requests.
+        let mut endless = TcpStream::connect(address).await.unwrap();
+        let requests = [GET, b"GET /endless HTTP/1.1\r\n\r\n"].concat();
+        endless.write_all(&requests).await.unwrap();
+        assert!(response(&mut endless).await.ends_with("[ignored]"));
+        let mut new = TcpStream::connect(address).await.unwrap();
+        new.write_all(GET).await.unwrap();
+        assert!(response(&mut endless).await.ends_with("[closing]"));
+        assert!(response(&mut new).await.ends_with("[ignored]"));
+        stopping.cancel();
+    };
+    let meter = Metrics::default().meter("http");
+    let serving = listener.serve(&env, Handler::new(respond), meter, &stopping);
+    let both = futures::future::join(serving, clients);
+    timeout(60 * SECOND, both).await.unwrap();
 }
 
 #[tokio::test]

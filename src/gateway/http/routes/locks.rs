@@ -6,12 +6,11 @@ use crate::request::caller::{Caller, lock_tokens};
 use crate::request::conditions::NoConditions;
 use crate::request::headers;
 use crate::request::url::{Params, TreePath};
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use dfs_client::types::DfsPath;
 use dfs_client::{Code, Error, HeldLock, LockOptions, LockToken, Result};
-use dfs_gateway_server::{Gateway, Peer};
+use dfs_gateway_server::Peer;
 use dfs_json::values::parse_duration;
 use dfs_json::{LockJson, Unlocked, lock_token};
 use http::HeaderMap;
@@ -43,7 +42,6 @@ pub(super) struct LockQuery {
 )]
 pub(super) async fn lock(
     caller: Caller,
-    State(gateway): State<Gateway>,
     Extension(peer): Extension<Peer>,
     TreePath(path): TreePath,
     Params(query): Params<LockQuery>,
@@ -55,13 +53,13 @@ pub(super) async fn lock(
     let ttl = ttl(query.ttl.as_deref())?;
     let wait = wait(query.wait.as_deref())?;
     let cancellation = peer.cancellation();
-    let stopping = gateway.stopping().clone();
+    let closing = peer.closing();
     let give_up = async move {
         if !wait.is_zero() {
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 () = cancellation.cancelled() => {}
-                () = stopping.cancelled() => {}
+                () = closing.cancelled() => {}
             }
         }
     };

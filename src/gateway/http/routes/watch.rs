@@ -4,11 +4,11 @@ use crate::problem::{Problem, Reply};
 use crate::request::caller::Caller;
 use crate::request::headers;
 use crate::request::url::{Params, TreePath};
-use axum::extract::State;
+use axum::Extension;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, Sse};
 use dfs_client::{Cursor, Watch, WatchOptions};
-use dfs_gateway_server::Gateway;
+use dfs_gateway_server::Peer;
 use dfs_json::{EventJson, Revision, RevisionJson};
 use futures::{StreamExt, stream};
 use http::HeaderMap;
@@ -54,7 +54,7 @@ pub(super) struct WatchQuery {
 )]
 pub(super) async fn watch(
     caller: Caller,
-    State(gateway): State<Gateway>,
+    Extension(peer): Extension<Peer>,
     TreePath(path): TreePath,
     Params(query): Params<WatchQuery>,
     headers: HeaderMap,
@@ -68,10 +68,10 @@ pub(super) async fn watch(
     let first = progress(&watch.cursor());
     let limit = query.limit.map_or(u64::MAX, NonZeroU64::get);
     let events = stream::iter([first]).chain(stream::unfold((watch, limit), next_event));
-    let stopping = gateway.stopping().clone().cancelled_owned();
+    let closing = peer.closing().clone().cancelled_owned();
     // nginx would otherwise hold the events back until its buffer is full.
     let unbuffered = [("x-accel-buffering", "no")];
-    Ok((unbuffered, Sse::new(events.take_until(stopping))).into_response())
+    Ok((unbuffered, Sse::new(events.take_until(closing))).into_response())
 }
 
 type Encoded = Result<Event, axum::Error>;
