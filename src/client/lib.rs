@@ -236,7 +236,9 @@ pub use dfs_identity::{Identity, JoinToken, default_identity_path};
 pub use dfs_net::ClientTls;
 pub use dfs_proto::quota::{QuotaInfo, QuotaSubject};
 pub use dfs_proto::space::{Detail, SpaceReport, UnfinishedUpload};
-pub use dfs_proto::watch::{Cursor, EventKind, ObjectChange, ObjectVersion, WatchEvent};
+pub use dfs_proto::watch::{
+    Cursor, EventKind, ObjectChange, ObjectOrigin, ObjectVersion, WatchEvent,
+};
 pub use dfs_proto::{AccessFor, AccessReport, Decision, PublicAction, PublicActions, TagsWithheld};
 pub use dfs_proto::{
     Accounts, AttrChanges, Body, ByteRange, Data, DeletedInfo, DirInfo, Edit, Effect, EntryInfo,

@@ -48,7 +48,7 @@ pub(crate) fn update(
         return store(batch, caller, location, entry.for_names(names), &change);
     }
     let object = match change {
-        LoggedChange::Attributes => Default::default(),
+        LoggedChange::Attributes => changelog::objects::changed_file(Some(&found.entry), entry),
         _ => changelog::objects::replaced(caller, Some(&found.entry), entry),
     };
     let stamp = changelog::record_object(batch, caller, entry.id(), location, change, object);
@@ -221,9 +221,10 @@ fn store(
             Some(old) if old.entry.id() == entry.id() => change.clone(),
             _ => LoggedChange::Created(entry.kind()),
         };
+        let old_entry = old.as_ref().map(|it| &it.entry);
         let object = match change {
-            LoggedChange::Attributes => Default::default(),
-            _ => changelog::objects::replaced(caller, old.as_ref().map(|it| &it.entry), &entry),
+            LoggedChange::Attributes => changelog::objects::changed_file(old_entry, &entry),
+            _ => changelog::objects::replaced(caller, old_entry, &entry),
         };
         let stamp = changelog::record_object(batch, caller, entry.id(), &location, change, object);
         entries::set(batch, stamp, &location, old.as_ref(), Some(&entry))?;

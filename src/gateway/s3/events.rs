@@ -3,7 +3,7 @@
 
 use dfs_client::notification::NotificationRule;
 use dfs_client::types::{DfsPath, ETag, Timestamp, Uid};
-use dfs_client::{EventKind, ObjectChange, WatchEvent};
+use dfs_client::{EventKind, ObjectChange, ObjectOrigin, WatchEvent};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
@@ -90,13 +90,15 @@ impl Event {
                 .strip_prefix('/')?;
             Some(key.to_owned())
         };
-        let Some(key) = key_of(&change.path) else {
-            return Vec::new();
-        };
         let event = |name, key| Event {
             name,
             author: Some(change.author),
             ..Event::resync(key, change.time)
+        };
+        let Some(key) = key_of(&change.path) else {
+            let is_opened = change.path == *bucket
+                && (&change.kind, &change.object) == (&EventKind::Attrs, &ObjectChange::Tree);
+            return Vec::from_iter(is_opened.then(|| event(RESYNC, String::new())));
         };
         let source = match &change.kind {
             EventKind::Rename { from, .. } => key_of(from),
@@ -119,10 +121,10 @@ impl Event {
                 ..event(PUT, key + "/")
             }],
             ObjectChange::Put(object) => {
-                let name = match object.checksum {
-                    _ if object.is_copy => COPY,
-                    Some(checksum) if checksum.parts > 0 && source.is_none() => MULTIPART,
-                    _ => PUT,
+                let name = match object.origin {
+                    ObjectOrigin::Put => PUT,
+                    ObjectOrigin::Copy => COPY,
+                    ObjectOrigin::Multipart => MULTIPART,
                 };
                 let tag = object.etag.map(|it| etag::of_parts(object.checksum, it));
                 let put = Event {

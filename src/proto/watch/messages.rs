@@ -232,7 +232,7 @@ pub enum ObjectChange {
     PutDirKey,
     /// That key was deleted.
     DeleteDirKey,
-    /// Any key below the directory may have come or gone.
+    /// Any key below the directory may have come or gone, or become visible to the user.
     Tree,
     /// Two names were exchanged, so any key that starts with either may have changed.
     Exchange,
@@ -248,8 +248,18 @@ pub struct ObjectVersion {
     pub checksum: Option<S3Checksum>,
     /// `None`: its id is `null`.
     pub version: Option<ETag>,
-    /// CopyObject has written it.
-    pub is_copy: bool,
+    pub origin: ObjectOrigin,
+}
+
+/// The operation that has made a version the current one of its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObjectOrigin {
+    /// Any other write, a rename or an undelete.
+    Put,
+    /// CopyObject.
+    Copy,
+    /// CompleteMultipartUpload.
+    Multipart,
 }
 
 /// What happened to an entry.

@@ -15,8 +15,8 @@ mod sequencer;
 pub use cursor::Cursor;
 pub use event::WatchEvent;
 pub use messages::{
-    Boundary, ChangePage, EntryChange, EventKind, Item, ObjectChange, ObjectVersion, Pairing,
-    Point, Position, Relation, Role, WatchQuery, WatchRequest, WatchResponse, WatchScope,
+    Boundary, ChangePage, EntryChange, EventKind, Item, ObjectChange, ObjectOrigin, ObjectVersion,
+    Pairing, Point, Position, Relation, Role, WatchQuery, WatchRequest, WatchResponse, WatchScope,
 };
 pub use question::{Answer, Purpose, Question};
 pub use sequencer::Sequencer;

@@ -315,10 +315,7 @@ pub(crate) fn change_dir(
         record.attrs.extensions.take::<ConversionRecord>();
     }
     let old_xattrs = before.attrs.xattrs;
-    let mut object = changelog::objects::dir_key(before.origin, record.origin);
-    if before.origin == record.origin && old_xattrs == record.attrs.xattrs {
-        object = Default::default();
-    }
+    let object = changelog::objects::changed_dir(before, &record);
     if before.inherited() != record.inherited() {
         junctions::before_dir_change(batch, inode)?;
     }

@@ -23,7 +23,8 @@ pub struct ChangeDetails {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoggedObject {
     pub change: ObjectChange,
-    /// Those of a written file, which guard its ETag; `None`: they let everyone read it.
+    /// Those of a written file, which guard its ETag; `None`: they let everyone read it. For a tree,
+    /// the former ones of its directory: nothing has changed for a user whom they admitted.
     pub permissions: Option<Permissions>,
 }
 

@@ -19,7 +19,7 @@ use crate::state::{changelog, entries, permission};
 use crate::versioning::markers;
 use dfs_access::{Action, Details, DirSettings, Subject};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{Ceilings, DfsPath};
+use dfs_core::types::{Ceilings, DfsPath, DirOrigin};
 
 /// Returns whether an entry is a directory with delete markers below it, in this shard.
 pub(crate) fn holds_history(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<bool> {
@@ -115,7 +115,8 @@ pub(crate) fn reveal(
 ) -> Result<()> {
     let entry = &hidden.row.entry;
     let created = LoggedChange::Created(entry.kind());
-    let stamp = changelog::record(batch, caller, entry.id(), location, created);
+    let object = changelog::objects::dir_key(DirOrigin::Implicit, batch.dir(entry.inode())?.origin);
+    let stamp = changelog::record_object(batch, caller, entry.id(), location, created, object);
     markers::take(batch, hidden, location.scope())?;
     let entry = entries::with_new_ctime(batch, stamp, entry)?;
     entries::set_renamed(batch, stamp, location, None, Some(&entry))

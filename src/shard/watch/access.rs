@@ -8,7 +8,7 @@ use crate::read::{self, UserView, dir_record};
 use crate::schema::history::{Guard, LoggedObject};
 use crate::schema::keys;
 use crate::schema::records::{Entry, Header, decode};
-use dfs_access::{Action, Ancestors, DirSettings, Permissions, Principal, READ, Subject};
+use dfs_access::{Action, Ancestors, DirSettings, Permissions, Principal, READ, SEARCH, Subject};
 use dfs_core::error::{Reason, Result, WatchEnd};
 use dfs_core::types::{DfsPath, FileId, KeyAction};
 use dfs_proto::watch::ObjectChange;
@@ -132,6 +132,12 @@ impl<'a> WatchAccess<'a> {
         let is_in_scope =
             (user.scope.as_ref()).is_none_or(|it| it.actions.contains(KeyAction::Read));
         let is_open = (logged.permissions.as_ref()).is_none_or(|it| it.admit(user, READ));
+        let could_list = |before: &Permissions| before.admit(user, READ | SEARCH);
+        if logged.change == ObjectChange::Tree
+            && logged.permissions.as_ref().is_some_and(could_list)
+        {
+            return ObjectChange::None;
+        }
         let mut change = logged.change.clone();
         if let ObjectChange::Put(object) = &mut change
             && !(is_in_scope && (user.admin || is_open))

@@ -1,16 +1,26 @@
 //! Pure: what a change of an entry means for the keys of S3. Only regular files are objects.
 
 use crate::schema::history::LoggedObject;
-use crate::schema::records::Entry;
+use crate::schema::records::{DirRecord, Entry};
 use crate::state::caller::Caller;
 use crate::state::write_batch::WriteBatch;
 use dfs_access::{HeaderFact, Permissions, READ};
 use dfs_core::error::Result;
-use dfs_core::types::{DirOrigin, ETag, FileInfo, Kind, VersionId};
-use dfs_proto::watch::{ObjectChange, ObjectVersion};
+use dfs_core::types::{
+    DirOrigin, ETag, Extension, FileInfo, Kind, MultipartUpload, S3Checksum, VersionId,
+};
+use dfs_proto::watch::{ObjectChange, ObjectOrigin, ObjectVersion};
 
 /// Describes an entry that has a new version, or has come to its name with all that is below it.
 pub(crate) fn arrived(caller: &Caller<'_>, entry: &Entry) -> LoggedObject {
+    let is_copy = (caller.user.facts.headers).contains_key(&HeaderFact::CopySource);
+    if is_copy {
+        return current(entry, ObjectOrigin::Copy);
+    }
+    current(entry, ObjectOrigin::Put)
+}
+
+fn current(entry: &Entry, origin: ObjectOrigin) -> LoggedObject {
     let Some(file) = entry.file() else {
         return ObjectChange::Tree.into();
     };
@@ -23,7 +33,7 @@ pub(crate) fn arrived(caller: &Caller<'_>, entry: &Entry) -> LoggedObject {
         etag: Some(file.etag()),
         checksum: file.attrs.extensions.get(),
         version: version_id(file),
-        is_copy: (caller.user.facts.headers).contains_key(&HeaderFact::CopySource),
+        origin,
     };
     LoggedObject {
         change: ObjectChange::Put(Box::new(version)),
@@ -41,7 +51,38 @@ pub(crate) fn replaced(caller: &Caller<'_>, old: Option<&Entry>, new: &Entry) ->
     if has_no_object || (old.and_then(Entry::file).zip(new.file())).is_some_and(is_conversion) {
         return LoggedObject::default();
     }
+    let upload = extension::<MultipartUpload>(Some(new));
+    if upload.is_some() && upload != extension(old) && !new.is_linked() {
+        return current(new, ObjectOrigin::Multipart);
+    }
     arrived(caller, new)
+}
+
+/// Describes new attributes of a file. A restore can give it the ETag of its source that way.
+pub(crate) fn changed_file(old: Option<&Entry>, new: &Entry) -> LoggedObject {
+    if extension::<S3Checksum>(old) == extension(Some(new)) {
+        return LoggedObject::default();
+    }
+    current(new, ObjectOrigin::Put)
+}
+
+/// Describes a new record of a directory. Other permissions may show its keys to a user from whom their
+/// changes were hidden: `cp -a` and `tar` fill a directory before they open it.
+pub(crate) fn changed_dir(before: &DirRecord, after: &DirRecord) -> LoggedObject {
+    let mut own_key = LoggedObject::default();
+    if before.origin != after.origin || before.attrs.xattrs != after.attrs.xattrs {
+        own_key = dir_key(before.origin, after.origin);
+    }
+    let permissions = Permissions::from(&before.attrs);
+    let may_open = permissions.is_restricted() && permissions != Permissions::from(&after.attrs);
+    if !may_open || before.stats.entries == 0 {
+        return own_key;
+    }
+    LoggedObject {
+        change: ObjectChange::Tree,
+        // The directory's own key concerns every user.
+        permissions: (own_key.change == ObjectChange::None).then_some(permissions),
+    }
 }
 
 /// Describes an entry that leaves its name with all that is below it.
@@ -74,6 +115,10 @@ pub(crate) fn dir_key(before: DirOrigin, after: DirOrigin) -> LoggedObject {
 /// Describes a delete marker that becomes the current version.
 pub(crate) fn delete_marker(marker: &FileInfo) -> LoggedObject {
     ObjectChange::DeleteMarker(version_id(marker)).into()
+}
+
+fn extension<T: Extension>(entry: Option<&Entry>) -> Option<T> {
+    entry?.file()?.attrs.extensions.get()
 }
 
 fn version_id(file: &FileInfo) -> Option<ETag> {

@@ -6,7 +6,7 @@ use crate::schema::history::{
 };
 use crate::schema::keys;
 use dfs_core::types::{Gid, GroupId, Kind, Revision, TxnId, Uid};
-use dfs_proto::watch::{ObjectChange, ObjectVersion};
+use dfs_proto::watch::{ObjectChange, ObjectOrigin, ObjectVersion};
 
 #[test]
 fn change_details_encoding_is_stable() {
@@ -39,7 +39,7 @@ fn change_details_encoding_is_stable() {
         etag: None,
         checksum: None,
         version: None,
-        is_copy: true,
+        origin: ObjectOrigin::Copy,
     }));
     let object = object.into();
     golden(
