@@ -79,6 +79,7 @@ pub(crate) fn sign_in_commands() -> Vec<RootCommand> {
         path: DfsPath::root(),
         rules: vec![NotificationRule::default()],
         author: "admin".into(),
+        facts: Default::default(),
         is_admin: true,
         epoch: 1,
         progress: Progress::default(),

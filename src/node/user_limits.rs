@@ -46,8 +46,8 @@ const PERMIT_TIMEOUT: Duration = Duration::from_millis(200);
 const LONG_READS_MAX: usize = 2;
 /// Maximum number of a user's watch requests on this node. A waiting one takes a few KiB.
 const WATCHES_MAX: usize = 10_000;
-/// Keys that a user may create or remove in a second. Each is an entry in the root group's log.
-const KEY_CHANGES_PER_SECOND_MAX: u64 = 10;
+/// Changes that a user may make to the root group in a second. Each is an entry in its log.
+const ROOT_CHANGES_PER_SECOND_MAX: u64 = 10;
 /// Number of session slots cached per user; enough for several busy clients.
 const CACHED_SLOTS: usize = 1_024;
 
@@ -80,7 +80,7 @@ struct UserLimits {
     recent_slots: Box<[AtomicU64]>,
     /// Rate limit for new session slots in shards whose slot table is full.
     new_slots: Mutex<TokenBucket>,
-    key_changes: Mutex<TokenBucket>,
+    root_changes: Mutex<TokenBucket>,
     rates: Rates,
 }
 
@@ -92,7 +92,7 @@ impl Default for UserLimits {
             watches: Semaphore::new(WATCHES_MAX),
             recent_slots: (0..CACHED_SLOTS).map(|_| AtomicU64::new(0)).collect(),
             new_slots: Mutex::new(TokenBucket::per_second(NEW_SLOTS_PER_SECOND_MAX)),
-            key_changes: Mutex::new(TokenBucket::per_second(KEY_CHANGES_PER_SECOND_MAX)),
+            root_changes: Mutex::new(TokenBucket::per_second(ROOT_CHANGES_PER_SECOND_MAX)),
             rates: Rates::default(),
         }
     }
@@ -183,16 +183,19 @@ impl Caller {
         (permit.transpose()).map_err(|_| Reason::Watch(WatchEnd::TooMany).into())
     }
 
-    /// Admits the creation or removal of an access key.
+    /// Admits a change of the user's access keys, identities or bucket notifications.
     ///
     /// # Errors
     /// `busy` if the user has made too many within a second.
-    pub(crate) fn admit_key_change(&self, env: &Env) -> Result<()> {
-        let admits = |limits: &UserLimits| limits.key_changes.lock().try_take(env.clock.now());
+    pub(crate) fn admit_root_change(&self, env: &Env) -> Result<()> {
+        let admits = |limits: &UserLimits| limits.root_changes.lock().try_take(env.clock.now());
         if self.limits().is_none_or(admits) {
             return Ok(());
         }
-        let why = format!("too many changes of access keys by {} at once", self.user);
+        let why = format!(
+            "too many changes of keys or notifications by {} at once",
+            self.user
+        );
         Err(Error::new(Code::Busy, why).hint("try again"))
     }
 

@@ -1,6 +1,7 @@
 //! Webhooks, and the subscriptions of buckets to them, as the root group stores them. Append variants,
 //! never reorder: the position is the wire format.
 
+use dfs_access::Facts;
 use dfs_core::types::{DfsPath, Extension, FileId, SecretKey, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -75,14 +76,17 @@ pub struct SubscriptionKey {
     pub webhook: String,
 }
 
-/// The events of one bucket for one webhook, and how far they have been delivered.
+/// The events of one bucket for one webhook, and how far they have been delivered. The root group counts
+/// subscriptions by decoding only the first two fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
     pub key: SubscriptionKey,
-    pub path: DfsPath,
-    pub rules: Vec<NotificationRule>,
     /// The user who has set the rules. The webhook learns only of keys that this user may list.
     pub author: String,
+    /// Those of the request that has set the rules. The conditions of the bucket's policy test them.
+    pub facts: Facts,
+    pub path: DfsPath,
+    pub rules: Vec<NotificationRule>,
     /// The author had an administrator's rights then.
     pub is_admin: bool,
     /// Grows with each change of the rules and each start of a delivery, and fences earlier deliveries.

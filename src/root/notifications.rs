@@ -27,6 +27,20 @@ pub fn subscriptions(view: &dyn KeyspaceRead, bucket: Option<FileId>) -> Result<
     }
 }
 
+/// Returns the key and the author of each subscription. Decoding all rules too would stall the group.
+fn authors(view: &dyn KeyspaceRead) -> Result<Vec<(SubscriptionKey, String)>> {
+    let mut found = Vec::new();
+    view.scan(
+        &[SUBSCRIPTIONS],
+        Some(&[SUBSCRIPTIONS + 1]),
+        &mut |_, bytes| {
+            found.push(codec::decode_start(bytes)?.0);
+            Ok(true)
+        },
+    )?;
+    Ok(found)
+}
+
 impl RootBatch<'_> {
     pub(crate) fn set_webhook(&mut self, new: Webhook) -> CommandResult {
         if codec::encode(&new).len() > DEFINITION_BYTES_MAX {
@@ -45,9 +59,9 @@ impl RootBatch<'_> {
     }
 
     pub(crate) fn remove_webhook(&mut self, name: &str) -> CommandResult {
-        for old in subscriptions(self.view, None)? {
-            if old.key.webhook == name {
-                self.put(key_of(&old.key), None);
+        for (old, _) in authors(self.view)? {
+            if old.webhook == name {
+                self.put(key_of(&old), None);
             }
         }
         let mut all = self.webhooks();
@@ -84,8 +98,9 @@ impl RootBatch<'_> {
     }
 
     fn configure(&mut self, bucket: FileId, wanted: Vec<Subscription>) -> CommandResult {
-        let all = subscriptions(self.view, None)?.into_iter();
-        let (own, others): (Vec<_>, Vec<_>) = all.partition(|it| it.key.bucket == bucket);
+        let own = subscriptions(self.view, Some(bucket))?;
+        let mut others = authors(self.view)?;
+        others.retain(|(key, _)| key.bucket != bucket);
         let count = wanted.len();
         let hint = "remove the notifications of another bucket";
         if others.len() + count > SUBSCRIPTIONS_MAX {
@@ -105,7 +120,7 @@ impl RootBatch<'_> {
                 let hint = "an administrator adds one with `dfs webhook set`";
                 return reject(Code::Usage, why, hint);
             }
-            let of_author = others.iter().filter(|it| it.author == new.author).count();
+            let of_author = others.iter().filter(|(_, it)| *it == new.author).count();
             if !new.is_admin && of_author + count > USER_SUBSCRIPTIONS_MAX {
                 let why = format!("a user has at most {USER_SUBSCRIPTIONS_MAX} subscriptions");
                 return reject(Code::Conflict, why, hint);

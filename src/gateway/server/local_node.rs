@@ -35,13 +35,15 @@ pub trait LocalNode: Send + Sync + 'static {
     /// `unavailable` without the root group.
     fn subscriptions(&self, bucket: FileId) -> BoxFuture<'_, Result<Vec<Subscription>>>;
 
-    /// Replaces the subscriptions of a bucket for a caller, and audits that. It checks no permission.
+    /// Replaces the subscriptions of a bucket for the holder of the key with this reference, and audits
+    /// that. It checks no permission.
     ///
     /// # Errors
-    /// `usage` for an unknown webhook; `conflict` beyond a limit; `unavailable` without the root group.
+    /// `usage` for an unknown webhook; `conflict` beyond a limit; `busy` if the user does that too
+    /// often; `unavailable` without the root group.
     fn subscribe<'a>(
         &'a self,
-        caller: (&'a CallerInfo, SocketAddr),
+        caller: (&'a str, SocketAddr),
         bucket: (FileId, &'a DfsPath),
         subscriptions: Vec<Subscription>,
     ) -> BoxFuture<'a, Result<()>>;

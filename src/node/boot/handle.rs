@@ -124,30 +124,38 @@ impl NodeHandle {
         self.node.cluster.root_command(command).await.map(drop)
     }
 
-    /// Records in the audit log that a caller has sent the events of a bucket to these webhooks.
-    pub fn audit_subscriptions(
+    /// Replaces the subscriptions of a bucket for the user of an access key, and audits that. It checks
+    /// no permission.
+    ///
+    /// # Errors
+    /// `busy` if the user does that too often; as [`NodeHandle::change_subscriptions`].
+    pub async fn subscribe(
         &self,
-        caller: &CallerInfo,
-        remote: SocketAddr,
-        bucket: &DfsPath,
-        webhooks: &[String],
-    ) {
+        (key, remote): (&str, SocketAddr),
+        (bucket, path): (FileId, &DfsPath),
+        subscriptions: Vec<Subscription>,
+    ) -> Result<()> {
+        let (_, caller) = self.node.auth.open_access_key(key).await?;
+        caller.admit_root_change(&self.node.env)?;
+        let webhooks = Vec::from_iter(subscriptions.iter().map(|it| &it.key.webhook));
+        let details = serde_json::json!({"webhooks": webhooks});
+        let change = SubscriptionChange::Configure {
+            bucket,
+            subscriptions,
+        };
+        self.change_subscriptions(change).await?;
+        let caller = self.node.describe(&caller);
         let actor = Actor {
-            user: Some(caller.user.clone()),
+            user: Some(caller.user),
             admin: caller.admin,
             remote: Some(remote),
-            key: caller.key.as_ref().map(|key| key.id.clone()),
+            key: caller.key.map(|key| key.id),
             ..Actor::default()
         };
-        let action = Action::act(
-            "notification set",
-            serde_json::json!({"webhooks": webhooks}),
-        )
-        .at(bucket);
-        self.node
-            .auth
-            .audit()
-            .record(&Event::new(actor, action, None));
+        let action = Action::act("notification set", details).at(path);
+        let audit = self.node.auth.audit();
+        audit.record(&Event::new(actor, action, None));
+        Ok(())
     }
 
     /// Returns the reference by which a client of this node reads a subscription's bucket as its author,

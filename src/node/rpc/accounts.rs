@@ -44,7 +44,7 @@ impl Node {
                 keys.map(AccountResponse::Keys)
             }
             AccountRequest::CreateKey(new) => {
-                caller.admit_key_change(&self.env)?;
+                caller.admit_root_change(&self.env)?;
                 let (key, secret) = self.auth.create_access_key(caller, new).await?;
                 Ok(AccountResponse::KeyCreated(Box::new(key), secret))
             }
@@ -61,7 +61,7 @@ impl Node {
                 Ok(AccountResponse::KeyImported(Box::new(key)))
             }
             AccountRequest::RemoveKey(id) => {
-                caller.admit_key_change(&self.env)?;
+                caller.admit_root_change(&self.env)?;
                 // Any user could otherwise fill the root group's log with long ids.
                 if id.len() > KEY_ID_BYTES_MAX {
                     return Err(Error::usage("bad access key (it is too long)"));
@@ -116,7 +116,7 @@ impl Node {
     }
 
     async fn revoke_identity(&self, caller: &Caller, user: String, id: IdentityId) -> Result<()> {
-        caller.admit_key_change(&self.env)?;
+        caller.admit_root_change(&self.env)?;
         if user != caller.user {
             caller.ensure_admin("revoke the identity of another user")?;
         }

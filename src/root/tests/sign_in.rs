@@ -105,6 +105,7 @@ fn a_delivery_of_an_earlier_epoch_cannot_move_the_cursor() {
             path: DfsPath::root(),
             rules: Vec::new(),
             author: "admin".into(),
+            facts: Default::default(),
             is_admin: true,
             epoch: 1,
             progress: at(cursor),

@@ -152,6 +152,91 @@ def test_a_webhook_learns_only_what_the_author_of_its_rules_may_list(cluster, re
     )
 
 
+def test_a_directory_that_is_opened_sends_a_resync_only_if_it_was_closed_to_the_author(cluster, receiver):
+    key = cluster.key(user="events-ann")
+    bucket, s3 = cluster.bucket(key), cluster.s3(key=key)
+    top = f"/s3/{bucket}"
+    receiver.subscribe(s3, bucket)
+    cluster.dfs("mkdir", "--mode", "700", *[f"{top}/{it}" for it in ["closed", "shard", "empty", "own"]])
+    cluster.dfs("chown", "events-ann", f"{top}/own")
+    cluster.dfs("shard", "split", f"{top}/shard")
+    for name in ["closed", "own", "shard"]:
+        cluster.dfs("put", "-", f"{top}/{name}/f", input=b"text")
+    cluster.dfs("chmod", "755", top, f"{top}/empty", f"{top}/own", f"{top}/closed")
+    assert shown(receiver.take(2)) == ["Put own/f", "Resync closed/"]
+    cluster.dfs("chmod", "755", f"{top}/shard")
+    assert shown(receiver.take(1)) == ["Resync shard/"]
+
+
+def test_a_policy_tests_a_delivery_like_the_request_that_has_set_the_rules(cluster, receiver):
+    key = cluster.key(user="events-ann")
+    bucket, s3 = cluster.bucket(key), cluster.s3(key=key)
+    for condition in [
+        {"NotIpAddress": {"aws:SourceIp": "127.0.0.0/8"}},
+        {"StringNotLike": {"aws:UserAgent": "Boto*"}},
+    ]:
+        deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:ListBucket", "Condition": condition}
+        policy = {"Statement": {**deny, "Resource": f"arn:aws:s3:::{bucket}"}}
+        s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
+        receiver.subscribe(s3, bucket)
+        name = next(iter(condition))
+        s3.put_object(Bucket=bucket, Key=name)
+        until(lambda name=name: name in [it.key for it in receiver.events], "the event arrives")
+
+
+def test_a_multipart_object_that_comes_back_is_a_put(cluster, s3, bucket, receiver):
+    upload = {"Bucket": bucket, "Key": "k"}
+    upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"part")["ETag"]}
+    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+    receiver.subscribe(s3, bucket, "s3:ObjectCreated:*")
+    path = f"/s3/{bucket}/k"
+    for command in [("rm", path), ("undelete", path), ("mv", path, f"/{bucket}"), ("mv", f"/{bucket}", path)]:
+        cluster.dfs(*command)
+    assert shown(receiver.take(2)) == ["Put k", "Put k"]
+
+
+def test_a_restore_that_changes_only_the_etag_notifies(cluster, s3, bucket, receiver, tmp_path):
+    top = f"/s3/{bucket}"
+    etag = s3.put_object(Bucket=bucket, Key="k", Body=b"text")["ETag"]
+    cluster.dfs("backup", "create", top, tmp_path)
+    s3.delete_object(Bucket=bucket, Key="k")
+    cluster.dfs("backup", "restore", tmp_path, "latest", f"dfs:{top}")
+    receiver.subscribe(s3, bucket)
+    cluster.dfs("backup", "restore", "-a", "--overwrite", tmp_path, "latest", f"dfs:{top}")
+    assert [(it.key, it.object["eTag"]) for it in receiver.take(1)] == [("k", etag.strip('"'))]
+
+
+def test_the_key_of_a_hidden_directory_is_announced_when_it_comes_back(cluster, s3, bucket, receiver):
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    for key in ["d/", "d/f"]:
+        s3.put_object(Bucket=bucket, Key=key)
+    marker = s3.delete_object(Bucket=bucket, Key="d/f")["VersionId"]
+    receiver.subscribe(s3, bucket)
+    cluster.dfs("rmdir", f"/s3/{bucket}/d")
+    s3.delete_object(Bucket=bucket, Key="d/f", VersionId=marker)
+    assert shown(receiver.take(3)) == ["Delete d/", "Put d/", "Put d/f"]
+
+
+def test_a_user_cannot_flood_the_root_group_with_rules(cluster):
+    key = cluster.key(user="events-flood")
+    target = f"/{cluster.bucket(key)}?notification"
+
+    def is_slowed():
+        xml = b"<NotificationConfiguration/>"
+        requests = [cluster.start_raw("PUT", target, xml, key=key) for _ in range(40)]
+        for request in requests:
+            request.sendall(xml)
+        statuses = set()
+        for request in requests:
+            with request, request.makefile("rb") as response:
+                statuses.add(response.readline().split()[1])
+        assert statuses <= {b"200", b"503"}
+        return b"503" in statuses
+
+    until(is_slowed, "some are refused")
+
+
 def test_a_rule_that_could_not_be_followed_is_refused(s3, bucket, receiver):
     for event in ["s3:ObjectAccessed:*", "s3:ObjectTagging:*", "s3:ObjectCreated:Post"]:
         assert failure(receiver.subscribe, s3, bucket, event).startswith("InvalidArgument")
@@ -315,6 +400,8 @@ def test_a_listener_gets_plain_keys_until_it_has_to_list_again(cluster, s3, buck
     with pytest.raises((http.client.IncompleteRead, ConnectionError)):
         response.read()
 
+    assert listen(cluster, f"/{bucket}?{events}&prefix=a&prefix=b").status == 400
+    assert listen(cluster, f"/{bucket}?{events}&suffix=%2A.jpg").status == 501
     assert listen(cluster, f"/{bucket}?{events}", cluster.key(user="events-eve")).status == 403
     assert cluster.raw("GET", f"/{bucket}?{events}", signed=False).status == 403
     key = cluster.key()

@@ -14,7 +14,7 @@ use dfs_gateway_server::bucket::Cors;
 use dfs_gateway_server::expiry::run_on_schedule;
 use dfs_gateway_server::{Gateway, Listener, LocalNode, Tls};
 use dfs_node::NodeHandle;
-use dfs_proto::notification::{Subscription, SubscriptionChange};
+use dfs_proto::notification::Subscription;
 use dfs_proto::sign_in::{SignInRequest, SignInResponse};
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use std::net::SocketAddr;
@@ -214,20 +214,11 @@ impl LocalNode for Local {
 
     fn subscribe<'a>(
         &'a self,
-        (caller, remote): (&'a CallerInfo, SocketAddr),
-        (bucket, path): (FileId, &'a DfsPath),
+        caller: (&'a str, SocketAddr),
+        bucket: (FileId, &'a DfsPath),
         subscriptions: Vec<Subscription>,
     ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let webhooks = Vec::from_iter(subscriptions.iter().map(|it| it.key.webhook.clone()));
-            let change = SubscriptionChange::Configure {
-                bucket,
-                subscriptions,
-            };
-            self.0.change_subscriptions(change).await?;
-            self.0.audit_subscriptions(caller, remote, path, &webhooks);
-            Ok(())
-        })
+        Box::pin(self.0.subscribe(caller, bucket, subscriptions))
     }
 
     fn setting(&self, setting: Setting) -> u64 {

@@ -2,7 +2,7 @@
 //! delivering the events of buckets.
 
 use super::local_client::LocalClient;
-use dfs_client::{Client, ColdConverter, ColdDir, ConverterHost};
+use dfs_client::{Client, ColdConverter, ColdDir, ConverterHost, RequestContext};
 use dfs_core::config::Congestion;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::Result;
@@ -65,7 +65,11 @@ impl dfs_webhook::Host for LocalClient {
     fn client<'a>(&'a self, subscription: &'a Subscription) -> BoxFuture<'a, Result<Client>> {
         Box::pin(async move {
             let (reference, caller) = self.node.author_of(subscription).await?;
-            Ok(self.get().await?.with_access_key(&reference, &caller))
+            let client = self.get().await?.with_access_key(&reference, &caller);
+            Ok(client.with_context(RequestContext {
+                facts: Some(subscription.facts.clone()),
+                ..client.context()
+            }))
         })
     }
 }

@@ -56,7 +56,8 @@ pub(crate) async fn put_bucket_notification_configuration(
     let path = cx.bucket(&req.input.bucket)?;
     let id = authorize(&cx, &path).await?;
     let by_webhook = from_xml(req.input.notification_configuration)?;
-    let caller = cx.signer()?.caller();
+    let signer = cx.signer()?;
+    let caller = signer.caller();
     let mut cursor = String::new();
     if !by_webhook.is_empty() {
         // The events are filtered by the user's rights, which such a session does not have.
@@ -81,6 +82,7 @@ pub(crate) async fn put_bucket_notification_configuration(
         path: path.clone(),
         rules,
         author: caller.user.clone(),
+        facts: cx.client.context().facts.unwrap_or_default(),
         is_admin: caller.admin,
         epoch: gateway.env().clock.wall().0.unsigned_abs(),
         progress: Progress {
@@ -91,7 +93,7 @@ pub(crate) async fn put_bucket_notification_configuration(
     let all = by_webhook.into_iter().map(subscription).collect();
     let stored = gateway
         .node()
-        .subscribe((caller, cx.peer.remote), (id, &path), all);
+        .subscribe((signer.reference(), cx.peer.remote), (id, &path), all);
     stored.await.map_err(|error| by_code(&error))?;
     Ok(dto::PutBucketNotificationConfigurationOutput::default())
 }
@@ -104,8 +106,7 @@ pub(crate) async fn listen(cx: Context, bucket: &str, uri: &Uri) -> S3Result<Bod
     for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
         match &*name {
             "events" => rule.events.push(value.into()),
-            "prefix" => rule.prefix = value.into(),
-            "suffix" => rule.suffix = value.into(),
+            "prefix" | "suffix" => add_filter(&mut rule, &name, value.into())?,
             "ping" => {
                 let seconds = value.parse().ok().filter(|it| (1..=3_600).contains(it));
                 ping = Some(
@@ -160,11 +161,10 @@ impl Listener {
             tokio::time::sleep(FLUSH_DELAY).await;
             return Err(io::Error::other("the listener has to list again"));
         }
-        let stopping = self.cx.shared.gateway.stopping().clone();
         let mut lines = String::new();
         while lines.is_empty() {
             let next = timeout_at(self.next_ping, self.watch.next());
-            let Ok(change) = (stopping.run_until_cancelled(next).await)
+            let Ok(change) = (self.cx.peer.closing().run_until_cancelled(next).await)
                 .ok_or(io::ErrorKind::ConnectionAborted)?
             else {
                 lines.push_str(self.ping.map_or(" ", |_| "{\"Records\":null}\n"));
@@ -283,23 +283,31 @@ fn rule_of(queue: dto::QueueConfiguration) -> S3Result<NotificationRule> {
         .unwrap_or_default()
     {
         let name = filter.name.map(|it| it.as_str().to_ascii_lowercase());
-        let value = filter.value.unwrap_or_default();
-        match name.as_deref() {
-            // AWS takes `*` literally, and MinIO as a wildcard.
-            _ if value.contains('*') => {
-                return Err(not_implemented("wildcards in the filter of a notification"));
-            }
-            Some("prefix") if rule.prefix.is_empty() => rule.prefix = value,
-            Some("suffix") if rule.suffix.is_empty() => rule.suffix = value,
-            _ => {
-                return Err(s3_error!(
-                    InvalidArgument,
-                    "a filter has at most one `prefix` and one `suffix`"
-                ));
-            }
-        }
+        add_filter(
+            &mut rule,
+            &name.unwrap_or_default(),
+            filter.value.unwrap_or_default(),
+        )?;
     }
     Ok(rule)
+}
+
+fn add_filter(rule: &mut NotificationRule, name: &str, value: String) -> S3Result<()> {
+    match name {
+        // AWS takes `*` literally, and MinIO as a wildcard.
+        _ if value.contains('*') => {
+            return Err(not_implemented("wildcards in the filter of a notification"));
+        }
+        "prefix" if rule.prefix.is_empty() => rule.prefix = value,
+        "suffix" if rule.suffix.is_empty() => rule.suffix = value,
+        _ => {
+            return Err(s3_error!(
+                InvalidArgument,
+                "a filter has at most one `prefix` and one `suffix`"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn to_xml(rule: NotificationRule) -> dto::QueueConfiguration {
