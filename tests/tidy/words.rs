@@ -48,8 +48,8 @@ const WITHDRAWN: &[(&str, &str)] = &[
 /// Endings that a withdrawn word may have.
 const ENDINGS: &[&str] = &["", "s", "es", "d", "ed", "ing"];
 
-/// Names with a withdrawn word that are hashed into stored values.
-const ALLOWED: &[&str] = &["\"lane\"", "chore-forget-nested"];
+/// Names with a withdrawn word that are hashed into stored values, or that a library has chosen.
+const ALLOWED: &[&str] = &["\"lane\"", "chore-forget-nested", "Md5Many::new().lanes()"];
 
 /// Splits text and identifiers into lower-case words: `ReadView::is_empty` gives four.
 fn words(line: &str) -> Vec<String> {

@@ -163,6 +163,33 @@ async fn a_body_is_verified_before_the_commit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_of_many_concurrent_bodies_gets_its_own_md5() {
+    let (_cluster, client) = with_budget(16 * MIB, 0).await;
+    let put = async |size: u64| {
+        let data = bytes(size, size);
+        let to = target(&format!("/d/{size}"));
+        let mut found = None;
+        let finish = |md5| {
+            found = Some(md5);
+            Ok(attrs(1))
+        };
+        let put = client.objects().put(&to, body(&data), None, finish);
+        put.await.unwrap();
+        assert_eq!(found, Some(md5_many::md5(&data)), "{size}");
+    };
+    let sizes = [
+        0,
+        1,
+        EMBEDDED_BYTES_MAX + 1,
+        MIB + 63,
+        4 * MIB,
+        4 * MIB + 1,
+        9 * MIB,
+    ];
+    join_all(sizes.map(put)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_large_body_that_would_be_rejected_is_not_read() {
     let (_cluster, client) = with_budget(16 * MIB, 0).await;
     put_body(&client, "/d/f", body(b"x"), None).await.unwrap();

@@ -1,6 +1,6 @@
 //! Computes the MD5 of concurrent uploads together, for the ETags of S3.
 //!
-//! The blocks of one message depend on each other, but SIMD can hash one message in each lane
+//! The blocks of one message depend on each other, but SIMD can hash several messages at once
 //! (multi-buffer hashing, as in Intel's ISA-L). With AVX2, eight take 1.4 times as long as one.
 //!
 //! An upload keeps each chunk in memory until it is stored, so the chunk can wait that long for
@@ -17,6 +17,9 @@ use tokio::sync::Notify;
 
 /// Up to this many bytes are hashed inline, because a hop to the blocking pool would cost as much.
 const INLINE_BYTES_MAX: usize = 256 << 10;
+/// The most bytes of one message in a batch, so that a chunk that arrives later soon joins the others.
+/// They take about 9 ms.
+const JOB_BYTES_MAX: usize = 4 << 20;
 
 /// The messages that are being hashed.
 #[derive(Debug, Default)]
@@ -45,7 +48,7 @@ struct Message {
 }
 
 /// The part of a batch that belongs to one message.
-struct Lane {
+struct Job {
     id: u64,
     state: Md5State,
     bytes: Bytes,
@@ -74,15 +77,15 @@ impl Md5Batcher {
 
     /// Starts the batch that [`Messages::take_batch`] returns, if any.
     fn start_batch(self: &Arc<Self>, env: &Env, needed: Option<u64>) {
-        let lanes_max = Md5Many::new().lanes();
-        let mut batch = self.messages.lock().take_batch(lanes_max, needed);
+        let width = Md5Many::new().lanes();
+        let mut batch = self.messages.lock().take_batch(width, needed);
         if batch.is_empty() {
             return;
         }
         let this = self.clone();
         let next_env = env.clone();
         env.spawn.blocking(Box::new(move || {
-            hash_lanes(&mut batch);
+            hash_batch(&mut batch, width);
             this.messages.lock().end_batch(batch);
             this.advanced.notify_waiters();
             this.start_batch(&next_env, None);
@@ -91,40 +94,39 @@ impl Md5Batcher {
 }
 
 impl Messages {
-    /// Takes the next bytes of the `needed` message, and at most as many of each other one, so that a
-    /// short chunk never waits for a long one. Without `needed`, takes nothing unless the batch is
-    /// full or has all messages.
-    fn take_batch(&mut self, lanes_max: usize, needed: Option<u64>) -> Vec<Lane> {
-        let is_ready = |message: &Message| !message.is_in_batch && !message.queued.is_empty();
-        let others = self.by_id.keys().copied().filter(|id| Some(*id) != needed);
-        let ready = (needed.into_iter().chain(others)).filter(|id| is_ready(&self.by_id[id]));
-        let ids = Vec::from_iter(ready.take(lanes_max));
-        let Some(first) = ids.first() else {
-            return Vec::new();
+    /// Takes equally many bytes of up to `width` messages. Takes nothing unless the batch has the
+    /// `needed` message, is full, or has all messages.
+    fn take_batch(&mut self, width: usize, needed: Option<u64>) -> Vec<Job> {
+        let next_len = |id| {
+            let message = &self.by_id[&id];
+            let next = message.queued.front().filter(|_| !message.is_in_batch)?;
+            Some((id, next.len()))
         };
-        let is_full = ids.len() == lanes_max.min(self.by_id.len());
-        if !is_full && needed != Some(*first) {
+        let others = self.by_id.keys().copied().filter(|id| Some(*id) != needed);
+        let ready = needed.into_iter().chain(others).filter_map(next_len);
+        let (ids, lens): (Vec<_>, Vec<_>) = ready.take(width).unzip();
+        let is_needed = needed.is_some_and(|id| ids.contains(&id));
+        if !is_needed && ids.len() < width.min(self.by_id.len()) {
             return Vec::new();
         }
-        let bytes_max = self.by_id[first].queued[0].len();
+        let len = lens.into_iter().fold(JOB_BYTES_MAX, usize::min);
         let take = |id| {
             let message = self.get(id);
             message.is_in_batch = true;
-            let next = &mut message.queued[0];
-            let bytes = next.split_to(next.len().min(bytes_max));
+            let bytes = message.queued[0].split_to(len);
             message.queued.pop_front_if(|rest| rest.is_empty());
             let state = message.state;
-            Lane { id, state, bytes }
+            Job { id, state, bytes }
         };
         ids.into_iter().map(take).collect()
     }
 
-    fn end_batch(&mut self, batch: Vec<Lane>) {
-        for lane in batch {
+    fn end_batch(&mut self, batch: Vec<Job>) {
+        for job in batch {
             // Its upload may have been cancelled.
-            if let Some(message) = self.by_id.get_mut(&lane.id) {
-                message.state = lane.state;
-                message.hashed_bytes += lane.bytes.len() as u64;
+            if let Some(message) = self.by_id.get_mut(&job.id) {
+                message.state = job.state;
+                message.hashed_bytes += job.bytes.len() as u64;
                 message.is_in_batch = false;
             }
         }
@@ -149,7 +151,7 @@ impl Md5Hasher {
             drop(messages);
             state.update(&bytes);
             let id = self.id;
-            (self.batcher.messages.lock()).end_batch(vec![Lane { id, state, bytes }]);
+            (self.batcher.messages.lock()).end_batch(vec![Job { id, state, bytes }]);
         } else if !bytes.is_empty() {
             message.queued.push_back(bytes);
             drop(messages);
@@ -184,27 +186,18 @@ impl Drop for Md5Hasher {
     }
 }
 
-/// Adds the bytes of each lane to its state. The library gets only full sets of equal length, because
-/// others can take longer than one message after the other (`findings/md5-many-partial-batch.sh`).
-fn hash_lanes(batch: &mut [Lane]) {
-    let engine = Md5Many::new();
-    batch.sort_by_key(|lane| lane.bytes.len());
-    let mut start = 0;
-    for shortest in 0..batch.len() {
-        let lanes = &mut batch[shortest..];
-        let end = lanes[0].bytes.len();
-        if let [only] = lanes {
-            only.state.update(&only.bytes[start..]);
-            return;
-        }
-        let padded = || lanes.iter().cycle().take(engine.lanes().max(lanes.len()));
-        let mut states = Vec::from_iter(padded().map(|lane| lane.state));
-        let inputs = Vec::from_iter(padded().map(|lane| &lane.bytes[start..end]));
-        engine.update_many(&mut states, &inputs);
-        for (lane, state) in lanes.iter_mut().zip(states) {
-            lane.state = state;
-        }
-        start = end;
+/// Adds the bytes of each job to its state. A batch is padded to the full `width`, because the library
+/// can otherwise take longer than for one message after the other (`findings/md5-many-partial-batch.sh`).
+fn hash_batch(batch: &mut [Job], width: usize) {
+    if let [only] = batch {
+        return only.state.update(&only.bytes);
+    }
+    let padded = || batch.iter().cycle().take(width);
+    let mut states = Vec::from_iter(padded().map(|job| job.state));
+    let inputs = Vec::from_iter(padded().map(|job| &job.bytes[..]));
+    Md5Many::new().update_many(&mut states, &inputs);
+    for (job, state) in batch.iter_mut().zip(states) {
+        job.state = state;
     }
 }
 
@@ -226,7 +219,7 @@ mod tests {
         }
     }
 
-    fn shape(batch: Vec<Lane>) -> Vec<(u64, usize)> {
+    fn shape(batch: Vec<Job>) -> Vec<(u64, usize)> {
         batch.iter().map(|it| (it.id, it.bytes.len())).collect()
     }
 
@@ -235,11 +228,11 @@ mod tests {
         let mut all = messages(&[&[9], &[], &[5, 7], &[3]]);
         assert_eq!(shape(all.take_batch(4, None)), []);
         assert_eq!(shape(all.take_batch(4, Some(1))), []);
-        assert_eq!(shape(all.take_batch(4, Some(2))), [(2, 5), (0, 5), (3, 3)]);
+        assert_eq!(shape(all.take_batch(4, Some(2))), [(2, 3), (0, 3), (3, 3)]);
         assert_eq!(shape(all.take_batch(4, Some(2))), [], "it is in a batch");
 
         let mut all = messages(&[&[9], &[], &[5], &[3]]);
-        assert_eq!(shape(all.take_batch(2, None)), [(0, 9), (2, 5)]);
+        assert_eq!(shape(all.take_batch(2, None)), [(0, 5), (2, 5)]);
         assert_eq!(shape(messages(&[&[9]]).take_batch(4, None)), [(0, 9)]);
     }
 

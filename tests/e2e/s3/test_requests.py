@@ -162,6 +162,8 @@ def test_a_body_that_contradicts_its_digest_is_not_stored(cluster, s3, bucket, s
         ("x-amz-content-sha256", hashlib.sha256().hexdigest(), (400, "XAmzContentSHA256Mismatch")),
     ]:
         assert cluster.raw("PUT", f"/{bucket}/d/k", data, {name: value}).error == error, name
+    wrong = {"content-md5": b64(hashlib.md5(b"other").digest())}
+    assert cluster.raw("PUT", f"/{bucket}/d/", b"", wrong).error == BAD_DIGEST
     assert keys_of(s3, bucket) == []
     sha512 = b64(hashlib.sha512(data).digest())
     assert cluster.raw("PUT", f"/{bucket}/k", data, {"x-amz-checksum-sha512": sha512}).status == 200
