@@ -41,9 +41,14 @@ impl Memory {
         self.0 / 4
     }
 
-    /// Returns the memory for the chunks that the gateways upload. Their reads get as much. The
-    /// default holds four chunks, which keeps a single upload at full speed.
-    pub fn gateway_transfer_bytes(self) -> u64 {
+    /// Returns the memory for the chunks that the gateways upload. The default holds eight, about as
+    /// many parts as an S3 client sends at once, so that they need not be cut into smaller chunks.
+    pub fn gateway_upload_bytes(self) -> u64 {
+        self.0 / 8
+    }
+
+    /// Returns the memory for the content that the gateways read.
+    pub fn gateway_read_bytes(self) -> u64 {
         self.0 / 16
     }
 

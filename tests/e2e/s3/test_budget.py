@@ -54,7 +54,7 @@ def test_the_smallest_node_serves_many_transfers_within_its_shares(new_cluster):
     cluster = new_cluster(nodes=1, env={"DFS_MEMORY": "256MiB"})
     bucket = cluster.bucket()
     content = random_bytes(17 * MIB)
-    limits = {"read": 16 * MIB, "upload": 16 * MIB, "request": 32 * MIB}
+    limits = {"read": 16 * MIB, "upload": 32 * MIB, "request": 32 * MIB}
 
     def gauges(name):
         text = cluster.api("GET", "/metrics").body.decode()
@@ -73,10 +73,12 @@ def test_the_smallest_node_serves_many_transfers_within_its_shares(new_cluster):
     headers = {"content-length": len(content)}
     with (
         cluster.start_raw("PUT", f"/{bucket}/stalled", headers=headers) as stalled,
+        cluster.start_raw("PUT", f"/{bucket}/also-stalled", headers=headers) as also_stalled,
         ThreadPoolExecutor() as pool,
     ):
         stalled.sendall(content[:MIB])
-        until(lambda: gauges("used_bytes")["upload"] == limits["upload"], "the stalled upload has the share")
+        also_stalled.sendall(content[:MIB])
+        until(lambda: gauges("used_bytes")["upload"] == limits["upload"], "the stalled uploads have the share")
         transfers = [pool.submit(round_trip, number) for number in range(4)]
         until(lambda: all_done(transfers), "the other transfers end")
         assert all(transfer.result() for transfer in transfers)

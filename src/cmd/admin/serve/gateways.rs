@@ -105,8 +105,10 @@ impl Gateways {
     ) -> Result<()> {
         tokio::pin!(stop);
         let changes = node.credential_changes();
-        let transfer_bytes = self.memory.gateway_transfer_bytes();
-        let memory = MemoryPool::new(transfer_bytes, transfer_bytes);
+        let memory = MemoryPool::new(
+            self.memory.gateway_read_bytes(),
+            self.memory.gateway_upload_bytes(),
+        );
         let directory = self.config.buckets();
         let client = tokio::select! {
             prepared = self.prepare(env, &node, &memory, &directory) => prepared?,
