@@ -60,8 +60,12 @@ impl Chunks {
         let fragments: Vec<FragmentId> = chunk.fragments().collect();
         let (data, parity) = fragments.split_at(chunk.redundancy.needed());
         let mut encoder = Box::new(ChunkEncoder::new(chunk, content.len));
+        // A write that outlasts the response would keep a gateway's entire chunk for one fragment of it,
+        // after the gateway has returned that memory to its budget.
+        let may_share = fanout.needs_every_write();
         for fragment in data {
             let mut slices = SliceReader::new(layout.fragment_len(fragment.index));
+            slices.may_share = may_share;
             while let Some(slice) = slices.next(stream).await? {
                 fanout.send(*fragment, &slice, stream).await;
                 for stripe in encoder.update(&slice) {

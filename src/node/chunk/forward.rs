@@ -193,6 +193,11 @@ impl Fanout<'_> {
         }
     }
 
+    /// Returns whether the quorum has to wait for all writes.
+    pub fn needs_every_write(&self) -> bool {
+        self.writes.iter().all(|write| self.is_needed(write.holder))
+    }
+
     fn is_needed(&self, holder: Holder) -> bool {
         let live = self.writes.iter().filter(|write| write.pieces.is_some());
         let all = live

@@ -27,6 +27,8 @@ pub(super) struct SliceReader {
     buffer: BytesMut,
     /// Empty between reads; kept for its capacity.
     packets: Vec<Bytes>,
+    /// A slice may be a part of the sender's buffer, if the sender is in this process.
+    pub may_share: bool,
 }
 
 impl SliceReader {
@@ -37,6 +39,7 @@ impl SliceReader {
             started: Instant::now(),
             buffer: BytesMut::new(),
             packets: Vec::new(),
+            may_share: true,
         }
     }
 
@@ -64,7 +67,10 @@ impl SliceReader {
                     "the chunk's bytes ended before the declared length",
                 ));
             }
-            if let Some(slice) = self.packets.pop_if(|last| is_entire_slice(last)) {
+            if let Some(slice) = self
+                .packets
+                .pop_if(|last| self.may_share && is_entire_slice(last))
+            {
                 self.received += slice.len();
                 return Ok(Some(slice));
             }
