@@ -162,6 +162,7 @@ def test_a_directory_that_is_opened_sends_a_resync_only_if_it_was_closed_to_the_
     cluster.dfs("shard", "split", f"{top}/shard")
     for name in ["closed", "own", "shard"]:
         cluster.dfs("put", "-", f"{top}/{name}/f", input=b"text")
+    cluster.dfs("chmod", "500", f"{top}/closed")
     cluster.dfs("chmod", "755", top, f"{top}/empty", f"{top}/own", f"{top}/closed")
     assert shown(receiver.take(2)) == ["Put own/f", "Resync closed/"]
     cluster.dfs("chmod", "755", f"{top}/shard")
@@ -193,7 +194,11 @@ def test_a_multipart_object_that_comes_back_is_a_put(cluster, s3, bucket, receiv
     path = f"/s3/{bucket}/k"
     for command in [("rm", path), ("undelete", path), ("mv", path, f"/{bucket}"), ("mv", f"/{bucket}", path)]:
         cluster.dfs(*command)
-    assert shown(receiver.take(2)) == ["Put k", "Put k"]
+    s3.put_object(Bucket=bucket, Key="k")
+    assert shown(receiver.take(3)) == 3 * ["Put k"]
+    newest, _ = s3.list_object_versions(Bucket=bucket)["Versions"]
+    s3.delete_object(Bucket=bucket, Key="k", VersionId=newest["VersionId"])
+    assert [(it.name, it.object["size"]) for it in receiver.take(1)] == [("Put", 4)]
 
 
 def test_a_restore_that_changes_only_the_etag_notifies(cluster, s3, bucket, receiver, tmp_path):

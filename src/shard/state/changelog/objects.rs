@@ -48,11 +48,17 @@ pub(crate) fn replaced(caller: &Caller<'_>, old: Option<&Entry>, new: &Entry) ->
         old.attrs.id == new.attrs.id && old.version < new.version && new.rewrite().is_some()
     };
     let has_no_object = old.is_none() && new.kind() != Kind::File;
-    if has_no_object || (old.and_then(Entry::file).zip(new.file())).is_some_and(is_conversion) {
+    let files = old.and_then(Entry::file).zip(new.file());
+    if has_no_object || files.is_some_and(is_conversion) {
         return LoggedObject::default();
     }
+    // A further name of an object, and a version that an erasure uncovers, name their upload too.
+    let is_older = |(old, new): (&FileInfo, &FileInfo)| {
+        old.attrs.id == new.attrs.id && new.version < old.version
+    };
+    let is_written = !new.is_linked() && !files.is_some_and(is_older);
     let upload = extension::<MultipartUpload>(Some(new));
-    if upload.is_some() && upload != extension(old) && !new.is_linked() {
+    if is_written && upload.is_some() && upload != extension(old) {
         return current(new, ObjectOrigin::Multipart);
     }
     arrived(caller, new)
@@ -74,8 +80,7 @@ pub(crate) fn changed_dir(before: &DirRecord, after: &DirRecord) -> LoggedObject
         own_key = dir_key(before.origin, after.origin);
     }
     let permissions = Permissions::from(&before.attrs);
-    let may_open = permissions.is_restricted() && permissions != Permissions::from(&after.attrs);
-    if !may_open || before.stats.entries == 0 {
+    if before.stats.entries == 0 || !may_open(&permissions, &Permissions::from(&after.attrs)) {
         return own_key;
     }
     LoggedObject {
@@ -83,6 +88,15 @@ pub(crate) fn changed_dir(before: &DirRecord, after: &DirRecord) -> LoggedObject
         // The directory's own key concerns every user.
         permissions: (own_key.change == ObjectChange::None).then_some(permissions),
     }
+}
+
+/// Returns whether some user may be able to list a directory only with its new permissions.
+fn may_open(before: &Permissions, after: &Permissions) -> bool {
+    let has_same_classes = (before.uid, before.gid) == (after.uid, after.gid)
+        && before.acl.is_none()
+        && after.acl.is_none();
+    let is_narrower = has_same_classes && after.mode & !before.mode & 0o555 == 0;
+    before.is_restricted() && before != after && !is_narrower
 }
 
 /// Describes an entry that leaves its name with all that is below it.
