@@ -3,9 +3,9 @@
 //! The blocks of one message depend on each other, but SIMD can hash several messages at once
 //! (multi-buffer hashing, as in Intel's ISA-L). With AVX2, eight take 1.4 times as long as one.
 //!
-//! An upload keeps each chunk in memory until it is stored, so the chunk can wait that long for
-//! others at no cost. A batch starts once no more chunks can join it, or when an upload needs its
-//! result. There is no timer.
+//! An upload keeps each chunk in memory until it is stored, so the chunk waits up to that long for
+//! others. A batch starts once it has every upload or is full, or else when an upload needs its result.
+//! That upload then waits for about 2 ms a MiB. There is no timer.
 
 use bytes::Bytes;
 use dfs_env::Env;
@@ -102,11 +102,13 @@ impl Messages {
             let next = message.queued.front().filter(|_| !message.is_in_batch)?;
             Some((id, next.len()))
         };
+        if needed.is_some_and(|id| next_len(id).is_none()) {
+            return Vec::new();
+        }
         let others = self.by_id.keys().copied().filter(|id| Some(*id) != needed);
         let ready = needed.into_iter().chain(others).filter_map(next_len);
         let (ids, lens): (Vec<_>, Vec<_>) = ready.take(width).unzip();
-        let is_needed = needed.is_some_and(|id| ids.contains(&id));
-        if !is_needed && ids.len() < width.min(self.by_id.len()) {
+        if needed.is_none() && ids.len() < width.min(self.by_id.len()) {
             return Vec::new();
         }
         let len = lens.into_iter().fold(JOB_BYTES_MAX, usize::min);
