@@ -24,7 +24,8 @@ use crate::events::{self, Event, Sequencer};
 
 /// The most rules of a bucket, as in AWS.
 const RULES_MAX: usize = 100;
-/// The most bytes of all texts in the rules of a bucket. The root group stores them with each cursor.
+/// The most bytes of all texts in the rules of a bucket. The root group stores them with each cursor, beside
+/// at most 4 KiB of facts.
 const RULES_BYTES_MAX: usize = 16 << 10;
 const POST: &str = "s3:ObjectCreated:Post";
 /// The time between two keep-alives, unless a listener asks for another.
