@@ -78,7 +78,7 @@ def test_the_smallest_node_serves_many_transfers_within_its_shares(new_cluster):
     ):
         stalled.sendall(content[:MIB])
         also_stalled.sendall(content[:MIB])
-        until(lambda: gauges("used_bytes")["upload"] == limits["upload"], "the stalled uploads have the share")
+        until(lambda: gauges("used_bytes")["upload"] == limits["upload"], "the stalled ones have the share")
         transfers = [pool.submit(round_trip, number) for number in range(4)]
         until(lambda: all_done(transfers), "the other transfers end")
         assert all(transfer.result() for transfer in transfers)
