@@ -78,7 +78,7 @@ run() {
 }
 
 # passes_without_defect DETECTOR
-passes_without_defect() { run none "$1" && grep -Eq '^(test result: ok. )?1 passed' "$work/log"; }
+passes_without_defect() { run none "$1" && grep -Eq '^(test result: ok. )?[1-9] passed' "$work/log"; }
 
 # search DEFECT: sets $detector to the first seed that fails only with the defect.
 search() {
@@ -128,7 +128,7 @@ for name in "${names[@]}"; do
     detector=$(detector "$name")
     if run "$name" "$detector" && ! { [ "$mode" = seed ] && search "$name"; }; then
         result=MISSED
-    elif grep -Eq '^(test result: FAILED. 0 passed; )?1 failed' "$work/log"; then
+    elif grep -Eq '^(test result: FAILED. 0 passed; )?[1-9] failed' "$work/log"; then
         result=found
     else
         result=HUNG
