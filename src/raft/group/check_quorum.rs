@@ -11,9 +11,11 @@
 use crate::group::election::{SILENT_AFTER, is_quorum};
 use crate::group::leadership::quorum_ack_age;
 use crate::group::replica::RaftGroup;
+use crate::types::Types;
 use dfs_core::limits::with_round_trips;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use openraft::RaftMetrics;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -26,13 +28,21 @@ const UNCONFIRMED_AFTER: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 impl RaftGroup {
-    /// Waits until this leader may send its next heartbeat. `active_since` is when it was elected or
-    /// woken. If this is cancelled, the caller must stop withholding appends.
-    pub(super) async fn check_quorum(&self, active_since: Instant) {
+    /// Returns for how long no quorum has acknowledged this leader, while it was awake.
+    pub(super) fn unconfirmed_for(&self, metrics: &RaftMetrics<Types>) -> Duration {
+        if self.quiescence.is_quiesced() {
+            return Duration::ZERO;
+        }
+        let age = quorum_ack_age(metrics).unwrap_or(Duration::MAX);
+        age.min(self.active_since.lock().elapsed())
+    }
+
+    /// Waits until this leader may send its next heartbeat. If this is cancelled, the caller must stop
+    /// withholding appends.
+    pub(super) async fn check_quorum(&self) {
         let pause = {
             let current = self.metrics();
-            let age = quorum_ack_age(&current).unwrap_or(Duration::MAX);
-            let age = age.min(active_since.elapsed());
+            let age = self.unconfirmed_for(&current);
             if age < UNCONFIRMED_AFTER || age < self.quorum_timeout(UNCONFIRMED_AFTER, &current) {
                 return;
             }

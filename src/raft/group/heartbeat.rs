@@ -39,7 +39,7 @@ pub(super) async fn run_timers(
         if leads != std::mem::replace(&mut led, leads) {
             if leads {
                 replica.election.lock().forget_leader();
-                heartbeats.active_since = Instant::now();
+                *replica.active_since.lock() = Instant::now();
             }
             replica.postpone_campaign(Duration::ZERO);
         }
@@ -62,8 +62,6 @@ pub(super) struct Heartbeats {
     last_quiesce_attempt: u128,
     /// The group was quiesced, so the next heartbeat is due at once.
     was_quiesced: bool,
-    /// When the leader was elected or last woken.
-    active_since: Instant,
     /// Ticks since this leader's removal was committed.
     removed_for: u32,
 }
@@ -77,7 +75,6 @@ impl Heartbeats {
             last_sent: 0,
             last_quiesce_attempt: 0,
             was_quiesced: false,
-            active_since: here,
             removed_for: 0,
         }
     }
@@ -95,7 +92,7 @@ impl Heartbeats {
         let (wait, number) = self.next_tick(HEARTBEAT_INTERVAL);
         let was_quiesced = std::mem::take(&mut self.was_quiesced);
         if was_quiesced {
-            self.active_since = Instant::now();
+            *replica.active_since.lock() = Instant::now();
         } else {
             sleep(wait).await;
         }
@@ -107,7 +104,7 @@ impl Heartbeats {
         if !idle || number % 2 == 0 || number >= self.last_sent + 2 {
             // A removed leader must step down even if it reaches no voter.
             if self.removed_for == 0 {
-                replica.check_quorum(self.active_since).await;
+                replica.check_quorum().await;
             }
             self.last_sent = number;
             // An error means that the replica has stopped, which ends the task.

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::Instant;
 
 /// One replica of one group.
 pub struct RaftGroup {
@@ -56,6 +57,8 @@ pub struct RaftGroup {
     pub(super) read_index_requests: ReadIndexRequests,
     /// Monotonic time of the last contact with a leader.
     pub(super) last_leader_contact: Mutex<Duration>,
+    /// When this replica was last elected, or woken as the leader.
+    pub(super) active_since: Mutex<Instant>,
     /// Monotonic time of the last proposal, read or append, in milliseconds.
     pub(super) last_active_ms: AtomicU64,
     pub(crate) network: NetworkFactory,
@@ -171,10 +174,11 @@ impl RaftGroup {
     }
 
     /// Returns the time since the last contact with a leader, or since the start if there was none.
-    /// Zero on the leader.
+    /// On the leader, returns how long it has lacked a quorum: after a failed transfer it sends no
+    /// heartbeats, and may never learn of its successor.
     pub fn since_leader_contact(&self) -> Duration {
         if self.is_leader() {
-            Duration::ZERO
+            self.unconfirmed_for(&self.metrics())
         } else {
             self.since_following()
         }

@@ -87,6 +87,7 @@ impl RaftGroup {
                 snapshot_lock: tokio::sync::Mutex::default(),
                 installing,
                 last_leader_contact: Mutex::new(started_at),
+                active_since: Mutex::new(Instant::now()),
                 eligibility: tokio::sync::watch::Sender::default(),
                 lag_tracker: Mutex::default(),
                 log,

@@ -52,6 +52,20 @@ async fn leader_on_a_live_node_is_replaced_only_after_a_long_wait() {
     assert!((1..=3).any(|id| id != leader && cluster.group(id).is_leader()));
 }
 
+/// Its node asks whether it is still a member only once it has had no contact for a while.
+#[tokio::test(start_paused = true)]
+async fn leader_that_is_cut_off_during_a_transfer_notices_the_silence() {
+    let (cluster, leader, _) = active_group(3, 3).await;
+    let former = cluster.group(leader);
+    sleep(Duration::from_secs(30)).await;
+    assert!(former.since_leader_contact() < Duration::from_secs(1));
+    cluster.propose(leader, "b").await.unwrap();
+    cluster.network.isolate(leader);
+    former.step_down(Duration::from_secs(2)).await.unwrap_err();
+    sleep(Duration::from_secs(30)).await;
+    assert!(former.since_leader_contact() >= Duration::from_secs(30));
+}
+
 /// The followers resume before the leader does.
 #[tokio::test(start_paused = true)]
 async fn time_in_which_the_followers_did_not_run_causes_no_election() {
