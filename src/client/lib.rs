@@ -231,7 +231,7 @@ pub use dfs_core::{limits, types};
 pub use dfs_env::real::env as real_env;
 pub use dfs_env::{Env, ScanThrottle};
 #[doc(hidden)]
-pub use dfs_env::{metrics, real::procfs, worker};
+pub use dfs_env::{kv, metrics, real::procfs, worker};
 pub use dfs_identity::{Identity, JoinToken, default_identity_path};
 pub use dfs_net::ClientTls;
 pub use dfs_proto::quota::{QuotaInfo, QuotaSubject};

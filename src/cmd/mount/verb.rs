@@ -10,7 +10,7 @@ use dfs_core::config::state_dir;
 use dfs_core::config::units::{exact_size, parse_size};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::DfsPath;
+use dfs_core::types::{ChunkHash, DfsPath};
 use dfs_gateway_fuse::{Ending, Mount, MountOptions, MountPoint, Predecessor, RescueDirs};
 use dfs_json::MountReadyJson;
 use futures::FutureExt;
@@ -63,6 +63,10 @@ pub struct Args {
     /// `user_allow_other` in /etc/fuse.conf
     #[arg(long)]
     allow_other: bool,
+    /// Let the kernel's NFS server export the mount, with file handles that outlast it (root only).
+    /// Implies --allow-other
+    #[arg(long, conflicts_with = "write_behind")]
+    export: bool,
     /// Mount even if the local directory has entries, and hide them
     #[arg(long)]
     allow_non_empty: bool,
@@ -124,7 +128,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (Some(remote), Some(mount_point)) = (&args.remote, &args.mount_point) else {
         return conflicts::list(&rescue_dirs(&args)?, cx);
     };
-    let options = mount_options(&args, remote, cx)?;
+    let options = mount_options(&args, remote, mount_point, cx)?;
     // One future for all steps, so that no signal falls between two of them.
     let stop = stop_signal().shared();
     let (point, mount) = tokio::select! {
@@ -170,18 +174,38 @@ fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).map_err(|e| Error::io("find", path, &e))
 }
 
-fn mount_options(args: &Args, remote: &str, cx: &Context) -> Result<MountOptions> {
+/// Returns the directory for the index of an export, which is the same at each start.
+fn export_dir(mount_point: &Path) -> Result<PathBuf> {
+    let state = state_dir(&env_var).ok_or_else(|| {
+        Error::usage("--export needs a directory for its index").hint("set HOME or XDG_STATE_HOME")
+    })?;
+    let mount_point = PathBuf::from_iter(absolute(mount_point)?.components());
+    let hash = ChunkHash::of(mount_point.as_os_str().as_encoded_bytes()).to_string();
+    absolute(&state.join("exports").join(&hash[..16]))
+}
+
+fn mount_options(
+    args: &Args,
+    remote: &str,
+    mount_point: &Path,
+    cx: &Context,
+) -> Result<MountOptions> {
     // fusermount3 would drop these options without an error.
     if (args.allow_suid || args.allow_dev) && !rustix::process::geteuid().is_root() {
         let error = Error::new(Code::Denied, "--allow-suid or --allow-dev needs root");
         return Err(error.hint("mount as root, or without them"));
+    }
+    if args.export && !rustix::process::geteuid().is_root() {
+        let error = Error::new(Code::Denied, "--export needs root");
+        return Err(error.hint("mount as root, as which the NFS server runs"));
     }
     let default = MountOptions::new(DfsPath::parse(remote)?);
     Ok(MountOptions {
         read_only: args.read_only,
         strict: args.strict,
         write_behind: args.write_behind,
-        allow_other: args.allow_other,
+        allow_other: args.allow_other || args.export,
+        export_dir: args.export.then(|| export_dir(mount_point)).transpose()?,
         allow_non_empty: args.allow_non_empty,
         strict_links: args.strict_links,
         suid: args.allow_suid,

@@ -13,4 +13,6 @@ pub struct Counters {
     pub cluster_copies: Counter,
     /// Conflict copies that were started in the state directory.
     pub local_copies: Counter,
+    /// Scans of an exported directory that have ended.
+    pub export_scans: Counter,
 }

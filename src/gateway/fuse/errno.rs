@@ -1,5 +1,6 @@
 //! Turns the cluster's errors into error numbers, and logs the details that a number loses.
 
+use crate::kernel::Caller;
 use dfs_client::limits::NAME_BYTES_MAX;
 use dfs_client::types::Name;
 use dfs_client::{AclReason, names};
@@ -18,10 +19,15 @@ static LAST_LOGGED: Mutex<Option<(Error, u64)>> = Mutex::new(None);
 pub fn of(error: &Error) -> Errno {
     if error.may_have_happened {
         // An unknown outcome is EIO, because any other errno would claim that nothing has changed.
-        Errno::EIO
-    } else {
-        (error.reason.and_then(of_reason)).unwrap_or_else(|| of_code(error.code))
+        return Errno::EIO;
     }
+    let errno = (error.reason.and_then(of_reason)).unwrap_or_else(|| of_code(error.code));
+    let is_outage = errno == Errno::EIO && matches!(error.code, Code::Unavailable | Code::Busy);
+    if is_outage && Caller::is_nfsd() {
+        // The server then tells its client to try again. It would call a handle stale after EIO.
+        return Errno::ETIMEDOUT;
+    }
+    errno
 }
 
 /// Like [`of`], and logs the error of the system call `call` unless its number says everything. An

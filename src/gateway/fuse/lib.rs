@@ -12,8 +12,9 @@
 //! | `inodes/` | the path of each inode that the kernel knows; the caches of attributes and listings |
 //! | `rescue` | [`RescueDirs`]: content on the local disk that the cluster has not taken |
 //! | `attr` | ids, modes and access checks |
+//! | `errno` | the errno of each error |
 //! | `kernel/` | a request's caller, arguments and results; invalidation of the kernel's caches |
-//! | `errno`, `counters`, `options` | the errno of each error; counters for metrics; [`MountOptions`] |
+//! | `counters`, `options` | counters for metrics; [`MountOptions`] |
 
 // The futures of the handlers nest deeper than the default allows.
 #![recursion_limit = "256"]

@@ -19,6 +19,9 @@ pub struct MountOptions {
     pub write_behind: bool,
     /// All local users may use the mount, and the kernel checks each against modes and ACLs.
     pub allow_other: bool,
+    /// The kernel's NFS server may export the mount, which keeps an index in this local directory. It
+    /// needs `allow_other`, and excludes `write_behind`.
+    pub export_dir: Option<PathBuf>,
     /// The mount point may have entries, which the mount hides.
     pub allow_non_empty: bool,
     /// `link` and `rename` fail where a hard link would become a copy.
@@ -55,6 +58,7 @@ impl MountOptions {
             strict: false,
             write_behind: false,
             allow_other: false,
+            export_dir: None,
             allow_non_empty: false,
             strict_links: false,
             suid: false,

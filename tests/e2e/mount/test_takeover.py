@@ -20,7 +20,7 @@ import pytest
 from e2e.harness import MIB, REPOSITORY, Repeater, as_user, errno_of, opened, run, until, watchdog
 
 UPDATE = os.O_RDWR | os.O_CREAT
-GREETING = b"dfsmount" + struct.pack("<I", 1)
+GREETING = b"dfsmount" + struct.pack("<I", 2)
 USER = 4321
 
 
@@ -508,5 +508,5 @@ def test_a_state_with_an_item_in_each_list_is_restored(new_mount, cluster, remot
         assert os.pread(paged, 9, 5) == b"in memory" and os.pread(paged, 99, MIB) == bytes(10)
     if "MOUNT_BLESS" in os.environ:
         text = "".join(f"{message.hex()}\n" for message in recorder.messages)
-        (REPOSITORY / "testdata/golden/mount-takeover-1.hex").write_text(text)
+        (REPOSITORY / "testdata/golden/mount-takeover-2.hex").write_text(text)
     cluster.dfs("snapshot", "rm", remote, "s")

@@ -88,6 +88,9 @@ impl Files {
     /// Makes the file's changes durable on a quorum, and moves it to its newest version. The kernel
     /// has no older page or size when this returns.
     pub async fn fsync(&self, fh: u64) -> Result<()> {
+        if let Some(export) = self.inodes.export.as_ref().filter(|_| Caller::is_nfsd()) {
+            export.ensure_verifier_is_current()?;
+        }
         let descriptor = self.descriptor(fh)?;
         let file = &descriptor.file;
         let mut content = file.content.lock().await;

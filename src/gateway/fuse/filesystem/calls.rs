@@ -111,6 +111,12 @@ impl fuser::Filesystem for Filesystem {
         if self.0.handlers().namespace.kernel_checks() {
             config.add_capabilities(InitFlags::FUSE_POSIX_ACL).map_err(|_| unsupported("ACLs"))?;
         }
+        if self.0.handlers().namespace.is_exported() {
+            config.add_capabilities(InitFlags::FUSE_EXPORT_SUPPORT).map_err(|_| unsupported("exports"))?;
+        } else {
+            // From Linux 6.9 on, no server then gets handles that would go stale at any time.
+            let _ = config.add_capabilities(InitFlags::FUSE_NO_EXPORT_SUPPORT);
+        }
         config.set_max_write(WRITE_BYTES_MAX).map_err(|_| unsupported("large writes"))?;
         config.set_max_background(BACKGROUND_REQUESTS_MAX).map_err(|_| unsupported("read-ahead"))?;
         Ok(())

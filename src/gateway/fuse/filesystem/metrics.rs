@@ -103,6 +103,8 @@ impl Metrics {
         let help = "Names and attributes looked up in the attribute cache";
         registry.counters("attr_cache_lookups", help, found);
         registry.gauge("open_files", "Open files", self.files.open_count());
+        let help = "Scans of the export for unknown file handles";
+        registry.counter("export_scans", help, counters.export_scans.get());
         let copies = [
             ("cluster", counters.cluster_copies.get()),
             ("local", counters.local_copies.get()),

@@ -134,7 +134,8 @@ impl Requests {
         }
         // Only an idmapped mount has no ids, and that is not negotiated.
         let [uid, gid] = [request.uid(), request.gid()].map(|id| id.unwrap_or(u32::MAX));
-        let caller = Caller::new(uid, gid, request.pid());
+        let mut caller = Caller::new(uid, gid, request.pid());
+        caller.is_nfsd = self.handlers.namespace.is_nfsd(caller.pid);
         let _runtime = self.runtime.enter();
         let _guard = AbortOnPanic;
         let started = self.env.clock.now();
@@ -142,7 +143,7 @@ impl Requests {
         let send = move |requests: &Requests, result: Result<R::Value, Errno>| {
             let errno = result.as_ref().err();
             requests.metrics.record(operation, started, errno);
-            if errno == Some(&Errno::ESTALE) {
+            if errno == Some(&Errno::ESTALE) && !sender.is_nfsd {
                 let opens = matches!(operation, "open" | "create");
                 requests.handlers.files.note_stale(&sender, started, opens);
             }

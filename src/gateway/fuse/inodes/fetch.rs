@@ -40,7 +40,9 @@ impl Inodes {
         let local = (geteuid().as_raw(), getegid().as_raw());
         let ids = Ids::new(own, local, rights(&client).await?, options.allow_other);
         let inodes = Inodes::with_root(client, env, options, notifier, ids, root);
-        Ok(Arc::new(inodes))
+        let inodes = Arc::new(inodes);
+        inodes.start_export();
+        Ok(inodes)
     }
 
     // --- attributes ---
@@ -182,6 +184,8 @@ impl Inodes {
                 }
                 return Ok(Some(found));
             }
+            // The NFS server has not come by a path.
+            other if Caller::is_nfsd() => other.map(|_| None)?,
             Ok(None) => self.locked(|state, now| state.table.former_path(dir, now)),
             Err(error) if error.is(Reason::StalePath) => Some(self.path(dir).map_err(|_| error)?),
             // The directory that has taken the path of `dir` may have other permissions.

@@ -1,6 +1,7 @@
 //! Passes to another process what the kernel knows about inodes. Both must have the same clock.
 
 use super::cache::Cache;
+use super::generations::Generations;
 use super::recent::Recent;
 use super::snapshots::LocalIds;
 use super::state::{Inodes, State};
@@ -18,6 +19,7 @@ pub struct SavedInodes {
     table: Table,
     links: Recent<FileId, Vec<Name>>,
     local_ids: LocalIds,
+    generations: Generations,
     /// The attributes that the kernel may still use, and when they were true. An open compares the sizes.
     attrs: Vec<(Stat, Duration)>,
     /// The names that the kernel may still use, and those of hard links.
@@ -42,6 +44,7 @@ impl Inodes {
                 cache,
                 links,
                 local_ids,
+                generations,
                 root_stat: _,
                 rights_read_at: _,
             } = &*state;
@@ -57,6 +60,7 @@ impl Inodes {
                 table: table.clone(),
                 links: links.clone(),
                 local_ids: local_ids.clone(),
+                generations: *generations,
                 attrs: Vec::from_iter(in_use.iter().filter_map(|id| cache.dated_attrs(*id))),
                 names: Vec::from_iter(places.into_iter().filter_map(told)),
             }
@@ -69,6 +73,7 @@ impl Inodes {
             state.table = saved.table;
             state.links = saved.links;
             state.local_ids = saved.local_ids;
+            state.generations = saved.generations;
             for (stat, at) in saved.attrs {
                 state.cache.learn(stat, at, now);
             }

@@ -5,11 +5,15 @@
 //! | file | contents |
 //! |---|---|
 //! | `handover` | passes the table to another process |
+//! | `handles`, `scan` | find the file of a handle, on an exported mount |
 //! | `fetch` | reads from the cluster, unless a cache has the answer |
 //! | `access` | the user for whom the mount acts, and that user's rights |
 //! | `paths` | runs a request at a file's path, and finds the file again if it has moved |
 //! | `links` | records the changes of files with several names |
-//! | `state` | [`Inodes`]; replies for the kernel; records the mount's own changes |
+//! | `replies` | builds the replies for the kernel |
+//! | `state` | [`Inodes`]; records the mount's own changes |
+//! | `export/` | the state of an exported mount |
+//! | `generations` | what keeps a file handle from naming another file |
 //! | `table` | the parent and name of each inode, lookup counts, aliases |
 //! | `snapshots` | local file ids for everything below `.snap` |
 //! | `cache`, `listings` | attributes and listings, with the times at which they were true |
@@ -18,12 +22,17 @@
 
 mod access;
 mod cache;
+mod export;
 mod fetch;
+mod generations;
+mod handles;
 mod handover;
 mod links;
 mod listings;
 mod paths;
 mod recent;
+mod replies;
+mod scan;
 mod shown;
 mod snapshots;
 mod state;

@@ -6,6 +6,7 @@
 use super::cache::MAX_AGE;
 use super::snapshots::is_in_snapshots;
 use super::state::Inodes;
+use crate::kernel::Caller;
 use dfs_client::types::{DfsPath, FileId, Name, ReadLevel};
 use dfs_client::{Code, Error, Located, Reason, Result, lacks_permission};
 use std::time::Duration;
@@ -43,7 +44,7 @@ impl Follow<'_> {
         }
         self.attempts += 1;
         if self.attempts >= ATTEMPTS_MAX {
-            return Err(self.lost("it keeps being renamed"));
+            return Err(lost(&self.path, "it keeps being renamed"));
         }
         let inodes = self.inodes;
         let id = self.id;
@@ -59,12 +60,16 @@ impl Follow<'_> {
                 return Err(Reason::NoSuchSnapshot.at(&self.path));
             }
         } else if needs_search {
-            match Box::pin(inodes.client.fs().locate(id, &self.path)).await? {
-                Located::At(path) if path != self.path => self.attach(id, &path).await?,
+            let mut located = Box::pin(inodes.client.fs().locate(id, &self.path)).await?;
+            if matches!(located, Located::Unknown) && !is_ambiguous && Caller::is_nfsd() {
+                located = Box::pin(inodes.locate_by_hints(id)).await?;
+            }
+            match located {
+                Located::At(path) if path != self.path => drop(inodes.attach(id, &path).await?),
                 Located::At(_) | Located::Unknown if is_ambiguous => return Err(error),
                 // The file was renamed and is back at this path, so try again.
                 Located::At(_) => {}
-                Located::Unknown => return Err(self.lost("its new path is not known")),
+                Located::Unknown => return Err(lost(&self.path, "its new path is not known")),
                 Located::Removed => return Err(Reason::NoSuchEntry.at(&self.path)),
             }
         }
@@ -85,42 +90,18 @@ impl Follow<'_> {
         if is_in_snapshots(inodes.root) {
             inodes.state.lock().table.move_root_below(&path)?;
         } else {
-            self.attach(id, &path).await?;
+            inodes.attach(id, &path).await?;
         }
         Ok(true)
     }
+}
 
-    /// Moves the inode of `id` and its ancestors to `path`, unless the file has moved on.
-    async fn attach(&self, id: FileId, path: &DfsPath) -> Result<()> {
-        let ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
-        let mut paths = Vec::from_iter(ancestors.filter(|above| !above.is_root()));
-        paths.reverse();
-        let infos = self
-            .inodes
-            .client
-            .fs()
-            .stat_many(&paths, ReadLevel::Linearizable);
-        let infos = Box::pin(infos).await?.into_iter();
-        let ids: Result<Vec<FileId>> = infos.map(|info| Ok(info?.id())).collect();
-        match ids {
-            Ok(ids) if ids.last() == Some(&id) => {
-                let until = self.inodes.start() + MAX_AGE;
-                let left = self.inodes.state.lock().table.attach(path, &ids, until);
-                let left = left.ok_or_else(|| self.lost("it has left the mounted directory"))?;
-                self.inodes.expire_in_kernel(left);
-                Ok(())
-            }
-            Err(error) if !is_stale(&error) => Err(error),
-            _ => Ok(()),
-        }
-    }
+/// Keeps an inode in the table that [`Inodes::attach`] has put there.
+pub(super) struct Attached<'a>(&'a Inodes, FileId);
 
-    fn lost(&self, why: &str) -> Error {
-        let message = format!("it was renamed elsewhere and cannot be followed ({why})");
-        Error::new(Code::Conflict, message)
-            .at(&self.path)
-            .because(Reason::OpenFileLost)
-            .hint("open, enter or mount it again under its new path")
+impl Drop for Attached<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().table.release(self.1, 1);
     }
 }
 
@@ -133,6 +114,31 @@ impl Inodes {
             path: self.path(id)?,
             attempts: 0,
         })
+    }
+
+    /// Moves the inode of `id` and its ancestors to `path`. Returns `None` if the file has moved on.
+    ///
+    /// # Errors
+    /// `OpenFileLost` if the path is outside the mounted directory.
+    pub(super) async fn attach(&self, id: FileId, path: &DfsPath) -> Result<Option<Attached<'_>>> {
+        let ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
+        let mut paths = Vec::from_iter(ancestors.filter(|above| !above.is_root()));
+        paths.reverse();
+        let infos = self.client.fs().stat_many(&paths, ReadLevel::Linearizable);
+        let infos = Box::pin(infos).await?.into_iter();
+        let ids: Result<Vec<FileId>> = infos.map(|info| Ok(info?.id())).collect();
+        match ids {
+            Ok(ids) if ids.last() == Some(&id) => {
+                let until = self.start() + MAX_AGE;
+                let left = self.state.lock().table.attach(path, &ids, until);
+                let left = left.ok_or_else(|| lost(path, "it has left the mounted directory"))?;
+                self.expire_in_kernel(left);
+                self.record_path(id);
+                Ok(Some(Attached(self, id)))
+            }
+            Err(error) if !is_stale(&error) => Err(error),
+            _ => Ok(None),
+        }
     }
 
     /// Runs `request` at the path of a file, wherever it is by now. The request must fail if it finds
@@ -170,7 +176,7 @@ impl Inodes {
                 .at(&path)
                 .because(Reason::DirRemoved)
                 .hint("undelete it, or unmount")),
-            Err(error) if error.code == Code::NotFound => Err(error),
+            Err(error) if error.code == Code::NotFound && !Caller::is_nfsd() => Err(error),
             _ => Err(Reason::StalePath.at(&path)),
         }
     }
@@ -206,11 +212,11 @@ impl Inodes {
     /// # Errors
     /// Also `StalePath`, once after the file or an ancestor was found to have moved. The kernel then
     /// resolves the path again. If it starts at a descriptor or at the working directory, it arrives at
-    /// the same inode, and the second call succeeds.
+    /// the same inode, and the second call succeeds. The NFS server resolves no path.
     pub fn path_by_name(&self, id: FileId) -> Result<DfsPath> {
         self.locked(|state, now| {
             let path = state.table.path(id)?;
-            if state.table.take_displaced(id, now) {
+            if !Caller::is_nfsd() && state.table.take_displaced(id, now) {
                 Err(Reason::StalePath.at(&path))
             } else {
                 Ok(path)
@@ -234,6 +240,14 @@ impl Inodes {
         let paused = tokio::time::timeout(RENAMES_WAIT_MAX, self.renames.write());
         paused.await.ok()
     }
+}
+
+fn lost(path: &DfsPath, why: &str) -> Error {
+    let message = format!("it was renamed elsewhere and cannot be followed ({why})");
+    Error::new(Code::Conflict, message)
+        .at(path)
+        .because(Reason::OpenFileLost)
+        .hint("open, enter or mount it again under its new path")
 }
 
 /// Returns whether an error shows that the expected file was not at the path of the request.

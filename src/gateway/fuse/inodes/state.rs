@@ -1,19 +1,21 @@
 //! [`Inodes`]: the inode table and the caches behind one lock, and everything that needs no request.
 
 use super::cache::{Cache, Known, LookedUp, MAX_AGE};
+use super::export::Export;
+use super::generations::Generations;
 use super::listings::{Listed, Page};
 use super::recent::Recent;
 use super::shown::ShownPermissions;
 use super::snapshots::{LocalIds, is_in_snapshots};
-use super::table::{Place, Table};
+use super::table::Table;
 use crate::attr::{Ids, Stat};
 use crate::counters::Counters;
-use crate::kernel::{Attr, Entry, Notifier};
+use crate::kernel::Notifier;
 use crate::options::MountOptions;
 use dfs_client::limits::LINKS_MAX;
 use dfs_client::types::{DfsPath, FileId, Kind, Name, SnapshotId, Timestamp};
 use dfs_client::{Client, Env, Result};
-use fuser::{Errno, INodeNo};
+use fuser::Errno;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +38,8 @@ pub struct Inodes {
     pub root: FileId,
     /// The mounted directory, or if that is below `DIR/.snap`, DIR.
     pub live_root: FileId,
+    /// `None` without `--export`.
+    pub export: Option<Arc<Export>>,
     pub(super) state: Mutex<State>,
     /// Shared by the mount's renames from their request until the table shows their result. Exclusive
     /// while the cluster is asked where a file has gone.
@@ -50,6 +54,7 @@ pub(super) struct State {
     /// The names under which files with hard links were seen. The table has the latest of them.
     pub links: Recent<FileId, Vec<Name>>,
     pub local_ids: LocalIds,
+    pub generations: Generations,
     /// The last attributes of the mounted directory, for when the cluster does not answer.
     pub root_stat: Stat,
     /// When the identity's rights were last requested.
@@ -66,6 +71,13 @@ pub(super) struct MountedDir {
 
 /// Keeps the path of a file known after the kernel has forgotten it.
 pub struct Held(Option<(Arc<Inodes>, u64)>);
+
+impl Held {
+    /// Returns false if the node id was not in the table.
+    pub(super) fn is_held(&self) -> bool {
+        self.0.is_some()
+    }
+}
 
 impl Drop for Held {
     fn drop(&mut self) {
@@ -101,10 +113,13 @@ impl Inodes {
             cache: Cache::new(max_age),
             links: Recent::new(LINKED_FILES),
             local_ids,
+            generations: Generations::new(client.who_am_i().cluster, env.rng.u64()),
             root_stat,
             rights_read_at: now,
         };
+        let export = options.export_dir.clone().map(|dir| Export::new(&env, dir));
         Inodes {
+            export: export.map(Arc::new),
             client,
             env,
             options,
@@ -222,94 +237,6 @@ impl Inodes {
     /// Takes back lookups that [`entry`](Self::entry) has counted.
     pub fn forget(&self, inode: u64, lookups: u64) {
         self.state.lock().table.forget(inode, lookups);
-    }
-
-    // --- replies ---
-
-    /// See [`ShownPermissions::show`].
-    pub fn show_permissions(&self, stat: &Stat) -> Duration {
-        if !self.ids.kernel_checks {
-            return Duration::ZERO;
-        }
-        self.shown.lock().show(stat, self.start())
-    }
-
-    /// Returns the reply to a GETATTR or SETATTR. `st_ino` is the file id, whatever the node id.
-    pub fn attr(&self, known: &Known) -> Attr {
-        self.show_permissions(&known.stat);
-        let attr = self.ids.file_attr(&known.stat);
-        let ttl = known.ttl;
-        Attr { attr, ttl }
-    }
-
-    /// Returns the reply for an entry that the mount has just created, and counts a lookup.
-    pub fn entry(&self, dir: FileId, name: &Name, known: &Known) -> Entry {
-        let entry_ttl = self.locked(|state, now| state.cache.ttl(now, now));
-        let known = known.clone();
-        self.found_entry(dir, name, &LookedUp { known, entry_ttl })
-    }
-
-    /// Returns the reply to a lookup, and counts it.
-    pub fn found_entry(&self, dir: FileId, name: &Name, found: &LookedUp) -> Entry {
-        let id = found.known.stat.id;
-        self.show_permissions(&found.known.stat);
-        let mut entry = self.uncounted_entry(found);
-        let (inode, previous) = self.locked(|state, now| {
-            state.cache.told(dir, name, Some(id), now + entry.entry_ttl);
-            let (inode, mut previous) = state.table.enter(id, dir, name);
-            if found.known.stat.is_linked() {
-                let names = state.note_link(id, name);
-                previous.take_if(|former| former.0 == dir && names.contains(&former.1));
-            } else {
-                state.links.remove(&id);
-            }
-            let State { table, cache, .. } = state;
-            // The kernel gives a directory only one name, but a file keeps its former one too.
-            if let Some(former) = &previous
-                && found.known.stat.kind != Kind::Dir
-            {
-                let until = cache.name(former.0, &former.1).map(|(_, until)| until);
-                table.displace(id, former, until.unwrap_or(now + MAX_AGE));
-            }
-            (inode, previous)
-        });
-        self.expire_in_kernel(previous);
-        if inode != id.0 {
-            // fuser sends one number as both node id and `st_ino`. The next GETATTR corrects that.
-            entry.attr.ino = INodeNo(inode);
-            entry.attr_ttl = Duration::ZERO;
-        }
-        entry
-    }
-
-    /// Returns an entry of a plain READDIR, from which the kernel learns no node id.
-    pub fn uncounted_entry(&self, found: &LookedUp) -> Entry {
-        let stat = &found.known.stat;
-        Entry {
-            attr: self.ids.file_attr(stat),
-            attr_ttl: found.known.ttl,
-            entry_ttl: match stat.kind {
-                // Never let the kernel cache the name of a symlink. It follows one without a
-                // request, and would miss that the link was replaced.
-                Kind::Symlink => Duration::ZERO,
-                // Nor one of several names. A request on the inode could succeed under another name,
-                // and so hide that this one was removed or replaced.
-                _ if stat.is_linked() => Duration::ZERO,
-                _ => found.entry_ttl,
-            },
-            // The kernel keeps the target of a link until it sees another generation.
-            generation: match stat.kind {
-                Kind::Symlink => stat.version,
-                _ => 0,
-            },
-        }
-    }
-
-    /// Makes the kernel look these names up again.
-    pub(super) fn expire_in_kernel(&self, places: impl IntoIterator<Item = Place>) {
-        for (dir, name) in places {
-            (self.notifier).expire_entry(self.inode_of(dir), &name);
-        }
     }
 
     // --- the caches ---
@@ -435,6 +362,9 @@ impl Inodes {
             }
             state.table.release(from.0, is_held.into());
         });
+        for id in other.filter(|_| exchanged).into_iter().chain([moved]) {
+            self.record_path(id);
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 /// The node id of the mounted directory, fixed by FUSE.
-const ROOT_INODE: u64 = 1;
+pub(super) const ROOT_INODE: u64 = 1;
 /// The first alias. Neither the cluster's file ids nor those of `snapshots` get this far.
 const FIRST_ALIAS: u64 = 1 << 63;
 /// No file has this id. It is the parent of those that have lost their names.
@@ -271,7 +271,7 @@ impl Table {
 
     /// Moves the inodes on `path`, whose names have these `ids` now, and notes them as displaced
     /// `until` then. Returns the places that inodes have left, or `None` if the path does not lead
-    /// through the mounted directory.
+    /// through the mounted directory. Otherwise the caller must release a reference to the last inode.
     pub fn attach(
         &mut self,
         path: &DfsPath,
@@ -296,7 +296,7 @@ impl Table {
             }
             parent = *id;
         }
-        for id in &ids[root_depth..] {
+        for id in ids[root_depth..].iter().rev().skip(1) {
             self.release(*id, 1);
         }
         Some(left)
@@ -501,6 +501,7 @@ mod tests {
                     4 => table.retire(table.inode_of(id)),
                     5 if id != other && other != ROOT => {
                         table.attach(&path("/m/x/y"), &[ROOT, other, id], LATER);
+                        table.release(id, 1);
                     }
                     6 if !lookups.is_empty() => {
                         table.forget(lookups.swap_remove(id.0 as usize % lookups.len()), 1);

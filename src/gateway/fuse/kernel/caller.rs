@@ -29,6 +29,8 @@ pub struct Caller {
     pub pid: Option<Pid>,
     /// Known only in a request that creates an entry.
     pub umask: u16,
+    /// It belongs to the kernel's NFS server, which names files by handle and repeats no call.
+    pub is_nfsd: bool,
     interrupt: CancellationToken,
     is_abandoned: Arc<AtomicBool>,
 }
@@ -40,6 +42,7 @@ impl Caller {
             gid,
             pid: Pid::new(pid),
             umask: 0,
+            is_nfsd: false,
             interrupt: CancellationToken::new(),
             is_abandoned: Arc::default(),
         }
@@ -92,6 +95,11 @@ impl Caller {
     /// Reads from the caller whose handler is running; `None` in the mount's background work.
     pub fn with_current<T>(read: impl FnOnce(&Caller) -> T) -> Option<T> {
         CURRENT.try_with(read).ok()
+    }
+
+    /// Returns whether the running handler serves the NFS server.
+    pub fn is_nfsd() -> bool {
+        Caller::with_current(|caller| caller.is_nfsd) == Some(true)
     }
 
     /// Records that the thread has received a signal.

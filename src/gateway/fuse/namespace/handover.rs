@@ -35,6 +35,7 @@ impl Namespace {
             files: _,
             dirs,
             next_dir_handle,
+            cookies: _,
             xattrs: _,
             link_copies,
             capacity: _,

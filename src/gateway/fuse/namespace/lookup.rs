@@ -13,6 +13,11 @@ use std::time::Duration;
 impl Namespace {
     /// Looks a name up. The kernel does not cache an error, so a free name is always asked for again.
     pub async fn lookup(&self, caller: &Caller, parent: u64, name: &OsStr) -> Result<Entry> {
+        if self.is_exported() && name == "." {
+            return Box::pin(self.lookup_self(parent)).await;
+        } else if self.is_exported() && name == ".." {
+            return Box::pin(self.lookup_parent(parent)).await;
+        }
         let name = match errno::name(name) {
             // No entry can have an invalid name, so answer ENOENT. Only creating one fails with
             // EILSEQ.
@@ -49,6 +54,9 @@ impl Namespace {
     /// Returns the attributes of an inode. `handle` is the open file on whose behalf the kernel asks.
     pub async fn getattr(&self, inode: u64, handle: Option<u64>) -> Result<Attr> {
         let known = self.known("stat", inode, handle).await?;
+        if self.inodes.is_stale_handle(inode) {
+            return Err(Errno::ESTALE);
+        }
         if self.may_deny_search(&known.stat) {
             Box::pin(self.ensure_has_name(known.stat.id)).await?;
         }
@@ -61,7 +69,9 @@ impl Namespace {
     /// by a cached name. It asks for the attributes once more before that, and after each change of the mount.
     fn may_deny_search(&self, stat: &Stat) -> bool {
         let inodes = &self.inodes;
-        let is_excluded = |caller: &Caller| !inodes.ids.surely_allows(caller, stat, libc::X_OK);
+        let is_excluded = |caller: &Caller| {
+            !caller.is_nfsd && !inodes.ids.surely_allows(caller, stat, libc::X_OK)
+        };
         stat.kind == Kind::Dir
             && Caller::with_current(is_excluded).unwrap_or(false)
             && inodes.is_name_cached(stat.id, inodes.start())
@@ -118,7 +128,15 @@ impl Namespace {
             Some(known) if is_own => known,
             _ => match self.inodes.stat(id).await {
                 Ok(known) => known,
-                Err(error) => looked_up.ok_or_else(|| errno::report(call, &error))?,
+                Err(error) => {
+                    let kept = || {
+                        Some(Known {
+                            stat: self.files.kept_stat(id, &error)?,
+                            ttl,
+                        })
+                    };
+                    (looked_up.or_else(kept)).ok_or_else(|| errno::report(call, &error))?
+                }
             },
         };
         // The file may have been opened and written meanwhile.

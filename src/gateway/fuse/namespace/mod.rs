@@ -3,17 +3,20 @@
 //! | file | requests |
 //! |---|---|
 //! | `lookup` | lookup, forget, getattr, access, readlink |
+//! | `handles` | lookup of `.` and `..`, for file handles |
 //! | `create` | mkdir, mknod, symlink |
 //! | `link` | link |
 //! | `remove` | unlink, rmdir, rename |
 //! | `setattr`, `xattrs`, `statfs` | those of the same names |
 //! | `acls` | getxattr, setxattr and removexattr of POSIX ACLs |
-//! | `readdir` | opendir, readdir, releasedir; `offsets` maps its offsets to names |
+//! | `readdir` | opendir, readdir, releasedir; `offsets` and `cookies` map its offsets to names |
 //! | `handover` | none; it passes the open directories to another process |
 //! | `state` | the [`Namespace`] type, which the others extend |
 
 mod acls;
+mod cookies;
 mod create;
+mod handles;
 mod handover;
 mod link;
 mod lookup;

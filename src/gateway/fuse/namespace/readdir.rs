@@ -7,7 +7,7 @@ use super::state::{Namespace, OpenDir};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
 use crate::inodes::{Known, LookedUp, MAX_AGE, Page};
-use crate::kernel::{Entry, Opened};
+use crate::kernel::{Caller, Entry, Opened};
 use dfs_client::limits::PAGE_ENTRIES_MAX;
 use dfs_client::names;
 use dfs_client::types::{FileId, Kind, Name};
@@ -20,6 +20,8 @@ use std::time::Duration;
 /// Entries to read in place of a page that is outdated. The reader is then slow or changes the
 /// directory, so a full page would soon be outdated too.
 const REREAD_ENTRIES: usize = 256;
+/// Entries of a later page for the NFS server, which closes the directory after about as many.
+const NFS_PAGE_ENTRIES: usize = 1_024;
 
 /// Adds an entry to the reply, with the offset at which the listing continues after it. Returns false
 /// if the reply is full.
@@ -83,7 +85,12 @@ impl Namespace {
             dir.opened = self.inodes.start();
         }
         dir.was_read = true;
-        let (mut position, mut after) = dir.offsets.seek(offset);
+        let has_cookies = Caller::is_nfsd();
+        let (mut position, mut after) = if has_cookies {
+            (offset, Box::pin(self.name_of_cookie(id, offset)).await?)
+        } else {
+            dir.offsets.seek(offset)
+        };
         let Current {
             page,
             validated,
@@ -115,12 +122,18 @@ impl Namespace {
             } else {
                 self.inodes.uncounted_entry(&found)
             };
-            position += 1;
+            position = if has_cookies {
+                self.give_cookie(id, &listed.name)
+            } else {
+                position + 1
+            };
             if !add(position, &names::to_local(listed.name.as_str()), &entry) {
                 self.inodes.forget(entry.attr.ino.0, plus.into());
                 break;
             }
-            dir.offsets.record(position, &listed.name);
+            if !has_cookies {
+                dir.offsets.record(position, &listed.name);
+            }
         }
         Ok(())
     }
@@ -144,7 +157,10 @@ impl Namespace {
     async fn page(&self, id: FileId, dir: &mut OpenDir, after: Option<&Name>) -> Result<Current> {
         let inodes = &self.inodes;
         let held = dir.page.take().filter(|(page, _)| page.continues(after));
-        let mut limit = PAGE_ENTRIES_MAX;
+        let mut limit = match after {
+            Some(_) if Caller::is_nfsd() => NFS_PAGE_ENTRIES,
+            _ => PAGE_ENTRIES_MAX,
+        };
         if let Some((page, validated)) = held.or_else(|| inodes.cached_page(id, after, dir.opened))
         {
             let is_current = page.after(after).first().is_none_or(|next| {

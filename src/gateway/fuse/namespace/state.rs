@@ -4,7 +4,7 @@ use super::offsets::Offsets;
 use crate::files::Files;
 use crate::inodes::{Inodes, Page, Recent};
 use crate::kernel::Statfs;
-use dfs_client::types::{BlobId, FileId, Timestamp, Xattrs};
+use dfs_client::types::{BlobId, FileId, Name, Timestamp, Xattrs};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,8 @@ use std::time::Duration;
 const XATTR_SETS_MAX: usize = 64;
 /// Copies that can show the inode number of their source at once. Programs check only their latest.
 const LINK_COPIES: usize = 4_096;
+/// The latest cookies whose names are kept at least, so that a listing can continue after a removed one.
+const COOKIES: usize = 57_344;
 
 /// Serves the requests on names and attributes.
 pub struct Namespace {
@@ -26,6 +28,8 @@ pub struct Namespace {
     /// Open directories by handle.
     pub(super) dirs: Mutex<HashMap<u64, (FileId, SharedDir)>>,
     pub(super) next_dir_handle: AtomicU64,
+    /// The names of the offsets that the NFS server has got, by directory and offset.
+    pub(super) cookies: Mutex<Recent<(FileId, u64), Name>>,
     pub(super) xattrs: Cache<BlobId, Arc<Xattrs>>,
     /// The latest copies that `link` has made.
     pub(super) link_copies: Mutex<Recent<FileId, LinkCopy>>,
@@ -69,6 +73,7 @@ impl Namespace {
             files,
             dirs: Mutex::default(),
             next_dir_handle: AtomicU64::new(1),
+            cookies: Mutex::new(Recent::new(COOKIES)),
             xattrs: Cache::new(XATTR_SETS_MAX),
             link_copies: Mutex::new(Recent::new(LINK_COPIES)),
             capacity: Arc::default(),

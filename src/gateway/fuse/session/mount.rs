@@ -145,6 +145,7 @@ impl Mount {
                 successor = Box::pin(listener.accept()) => successor,
             };
             if Box::pin(successor.hand_over(device.as_fd(), self.disk_cache.as_ref())).await {
+                self.close_export().await;
                 return Ok(Ending::TakenOver);
             }
         };
@@ -224,6 +225,12 @@ impl Mount {
         self.env.run_blocking(attach).await
     }
 
+    async fn close_export(&self) {
+        if let Some(export) = &self.inodes.export {
+            export.close().await;
+        }
+    }
+
     /// Commits what is left. No call succeeds once the last commits have started.
     async fn close(
         self,
@@ -250,6 +257,7 @@ impl Mount {
         if let Some(cache) = &self.disk_cache {
             cache.flush().await;
         }
+        self.close_export().await;
         let notifier = self.notifier;
         self.env.run_blocking(move || notifier.close()).await;
         committed

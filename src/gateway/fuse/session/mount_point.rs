@@ -160,6 +160,10 @@ impl MountPoint {
             let error = Error::usage("the mount would cover its cache directory").at(dir.display());
             return Err(error.hint("choose a --cache-dir outside the mount point"));
         }
+        if let Some(dir) = options.export_dir.as_deref().filter(is_covered) {
+            let error = Error::usage("the mount would cover its index").at(dir.display());
+            return Err(error.hint("set XDG_STATE_HOME to a directory outside the mount point"));
+        }
         match options.rescue_dirs.own().filter(is_covered) {
             None => Ok(()),
             Some(dir) => Err(Error::usage(format!(

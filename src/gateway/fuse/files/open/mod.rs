@@ -1,8 +1,10 @@
 //! Opens and creates files.
 //!
+//! - `by_id`: opens through a handle or `/proc/PID/fd`
 //! - `second_attempt`: calls that the kernel repeats after ESTALE
 //! - `unknown_caller`: opens from outside the mount's pid namespace
 
+mod by_id;
 mod second_attempt;
 mod unknown_caller;
 
@@ -42,7 +44,11 @@ impl Files {
         };
         let reserved = self.reserve(id, inode);
         let open = self.file(id, inode);
-        let attempt = self.retries.take(caller.pid, self.clock(), inode, id);
+        let attempt = if caller.is_nfsd {
+            Attempt::ById
+        } else {
+            self.retries.take(caller.pid, self.clock(), inode, id)
+        };
         if let Some(file) = &open {
             let view = file.view.lock().clone();
             // Only `/proc/PID/fd` leads to a file without a name.
@@ -72,10 +78,7 @@ impl Files {
                 return self.describe(caller, file, reserved, flags).await;
             }
             Attempt::Found(Some(newest)) => *newest,
-            Attempt::Found(None) | Attempt::ById => {
-                let opened = self.newest(self.open_by_id(id)).await;
-                opened.map_err(|error| errno::report("open", &error))?
-            }
+            Attempt::Found(None) | Attempt::ById => self.open_without_name(caller, id).await?,
         };
         self.check_access(&newest, flags).await?;
         // This may join an older version, which was the newest during the same system call.
@@ -192,7 +195,7 @@ impl Files {
     }
 
     /// Runs a request that opens a file, and records what it shows.
-    async fn newest(
+    pub(super) async fn newest(
         &self,
         open: impl Future<Output = dfs_client::Result<FileHandle>>,
     ) -> dfs_client::Result<Newest> {
@@ -433,7 +436,7 @@ impl Files {
                 return Err(Errno::ESTALE);
             };
             file.view.lock().is_new = is_new;
-            file.view.lock().creator = caller.pid.filter(|_| is_creator);
+            file.view.lock().creator = caller.pid.filter(|_| is_creator && !caller.is_nfsd);
             let opened = self.describe(caller, file.clone(), reserved, flags).await?;
             let view = file.view.lock();
             entry.attr = self.inodes.ids.file_attr(&view.stat);

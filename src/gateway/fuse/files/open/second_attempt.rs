@@ -22,6 +22,9 @@ impl Files {
     /// Looks a name up for the kernel.
     pub async fn look_up(&self, caller: &Caller, dir: FileId, name: &Name) -> Result<LookedUp> {
         let opens = match (self.retries).begin_lookup(caller.pid, self.clock(), (dir, name)) {
+            Lookup::Plain if self.keeps_lookups() => {
+                return Box::pin(self.look_up_and_keep(dir, name)).await;
+            }
             Lookup::Plain => return self.plain_lookup(dir, name).await,
             Lookup::Found(stat) => return Ok(uncached(stat)),
             Lookup::Fresh { opens } => opens,
@@ -67,7 +70,7 @@ impl Files {
         self.retries.shared.lock().forget(id);
     }
 
-    async fn plain_lookup(&self, dir: FileId, name: &Name) -> Result<LookedUp> {
+    pub(super) async fn plain_lookup(&self, dir: FileId, name: &Name) -> Result<LookedUp> {
         let found = self.inodes.lookup(dir, name).await;
         let found = found.map_err(|error| errno::report("lookup", &error))?;
         found.ok_or(Errno::ENOENT)

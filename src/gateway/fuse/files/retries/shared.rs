@@ -24,6 +24,8 @@ const OPENS_MAX: usize = 32;
 #[derive(Default)]
 pub struct SharedRetries {
     expected_until: Duration,
+    /// What was found counts even while no second attempt is expected.
+    kept_until: Duration,
     found: HashMap<FileId, Found>,
 }
 
@@ -64,9 +66,16 @@ impl SharedRetries {
             found.versions.clear();
         }
         found.asked = found.asked.max(asked);
-        if found.versions.len() < OPENS_MAX {
-            found.versions.extend(newest);
+        found.versions.extend(newest);
+        if found.versions.len() > OPENS_MAX {
+            found.versions.remove(0);
         }
+    }
+
+    /// Like [`record`](Self::record), for a lookup that belongs to no second attempt.
+    pub fn keep(&mut self, now: Duration, newest: Newest) {
+        self.kept_until = now + FOUND_FOR;
+        self.record(now, newest.stat.clone(), Some(newest));
     }
 
     /// Forgets a file whose name the kernel is about to cache. A call can then reach it without a lookup.
@@ -83,12 +92,12 @@ impl SharedRetries {
     }
 
     fn valid(&mut self, now: Duration, id: FileId) -> Option<&mut Found> {
-        let is_expected = self.is_expected(now);
+        let is_expected = self.is_expected(now) || now < self.kept_until;
         (self.found.get_mut(&id)).filter(|it| is_expected && now < it.asked + FOUND_FOR)
     }
 
     pub fn drop_expired(&mut self, now: Duration) {
-        let is_expected = self.is_expected(now);
+        let is_expected = self.is_expected(now) || now < self.kept_until;
         (self.found).retain(|_, it| is_expected && now < it.asked + FOUND_FOR);
     }
 }

@@ -23,6 +23,9 @@ impl Files {
         if let Ok(path) = self.inodes.path(file.id.get()) {
             content.handle.set_path(path);
         }
+        if let Some(export) = &self.inodes.export {
+            export.outdate_verifier();
+        }
         file.view.lock().home = Home::Copy;
         content.tokens.clear();
         self.inodes.retire(file.inode);

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// Raise it with any change of these messages, or of a type in them. The golden file shows most changes.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = 2;
 
 /// The successor's last message.
 pub const TAKEN: u8 = b'T';
@@ -43,6 +43,7 @@ pub struct Settings {
     /// The kernel keeps these options from the first process.
     read_only: bool,
     allow_other: bool,
+    export: bool,
     suid: bool,
     dev: bool,
     exec: bool,
@@ -69,6 +70,7 @@ impl Settings {
             snapshot: Some(options.root.clone()).filter(DfsPath::is_snapshot_path),
             read_only: options.read_only,
             allow_other: options.allow_other,
+            export: options.export_dir.is_some(),
             suid: options.suid,
             dev: options.dev,
             exec: options.exec,
@@ -88,6 +90,7 @@ impl Settings {
             (is_same_root, "the remote directory"),
             (self.local_gid == running.local_gid, "the local group"),
             (self.read_only == running.read_only, "--read-only"),
+            (self.export == running.export, "--export"),
             (self.allow_other == running.allow_other, "--allow-other"),
             (self.suid == running.suid, "--allow-suid"),
             (self.dev == running.dev, "--allow-dev"),
@@ -115,7 +118,7 @@ mod tests {
     use serde::de::DeserializeOwned;
 
     /// The messages of a real mount, one in each line. `test_takeover.py` records them with `MOUNT_BLESS=1`.
-    const GOLDEN: &str = include_str!("../../../../../testdata/golden/mount-takeover-1.hex");
+    const GOLDEN: &str = include_str!("../../../../../testdata/golden/mount-takeover-2.hex");
 
     fn golden(index: usize) -> Vec<u8> {
         let text = GOLDEN.lines().nth(index).unwrap();
@@ -133,7 +136,7 @@ mod tests {
 
     #[test]
     fn the_recorded_messages_keep_their_layout() {
-        assert_eq!(FORMAT, 1, "record the messages of the new format");
+        assert_eq!(FORMAT, 2, "record the messages of the new format");
         assert_round_trip::<Offer>(golden(0));
         assert_round_trip::<Settings>(golden(1));
         assert_round_trip::<Result<State>>(golden(2));
