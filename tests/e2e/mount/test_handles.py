@@ -11,7 +11,12 @@ import pytest
 
 from e2e.harness import Repeater, errno_of, opened, run, until
 
-pytestmark = [pytest.mark.root, pytest.mark.pid]
+IS_HOST = os.readlink("/proc/self/ns/pid") == "pid:[4026531836]"
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.pid,
+    pytest.mark.skipif(not IS_HOST, reason="an export needs the pid namespace of the host"),
+]
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
@@ -198,6 +203,13 @@ def test_only_an_export_gives_handles_and_it_never_writes_behind(new_mount, a):
     assert refused.wait() == 2 and "--write-behind" in refused.log()
 
 
+def test_a_mount_in_a_container_is_not_exported(new_mount):
+    mount = new_mount("--export", start=False)
+    mount.has_pid_namespace = True
+    mount.process = mount.spawn()
+    assert mount.wait() == 2 and "pid namespace" in mount.log()
+
+
 def test_a_strict_shared_mount_opens_what_was_replaced_since_its_lookup(new_mount, b):
     mount = new_mount("--strict", "--allow-other")
 
@@ -208,9 +220,9 @@ def test_a_strict_shared_mount_opens_what_was_replaced_since_its_lookup(new_moun
             (b / "new").rename(b / "f")
             again = f"/proc/self/fd/{fd}"
             try:
-                os.listxattr(again)
+                note = os.getxattr(again, "user.note")
                 with open(again) as file:
-                    assert (file.read(), os.fstat(fd).st_size) == ("old", 3)
+                    assert (file.read(), os.fstat(fd).st_size, note) == ("old", 3, b"x")
             except OSError:
                 return False  # The version is kept for a second, which a busy machine can exceed.
         return True

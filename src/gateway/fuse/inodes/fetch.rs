@@ -1,6 +1,7 @@
 //! Reads attributes, names and listings from the cluster, unless a cache has them.
 
 use super::cache::{Known, LookedUp};
+use super::export::Export;
 use super::listings::{Listed, Page};
 use super::paths::is_stale;
 use super::state::{Inodes, MountedDir};
@@ -39,8 +40,11 @@ impl Inodes {
         let own = (hello.user.0, hello.group.0);
         let local = (geteuid().as_raw(), getegid().as_raw());
         let ids = Ids::new(own, local, rights(&client).await?, options.allow_other);
-        let inodes = Inodes::with_root(client, env, options, notifier, ids, root);
-        let inodes = Arc::new(inodes);
+        let export = options.export_dir.clone().map(|dir| Export::new(&env, dir));
+        let inodes = Arc::new(Inodes {
+            export: export.transpose()?.map(Arc::new),
+            ..Inodes::with_root(client, env, options, notifier, ids, root)
+        });
         inodes.start_export();
         Ok(inodes)
     }

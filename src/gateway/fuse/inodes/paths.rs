@@ -48,7 +48,7 @@ impl Follow<'_> {
         }
         let inodes = self.inodes;
         let id = self.id;
-        let _renames = inodes.pause_renames().await;
+        let mut _renames = inodes.pause_renames().await;
         let needs_search = inodes.path(id)? == self.path;
         if needs_search && let Some(snapshot) = self.path.split_snapshot() {
             let has_moved = Box::pin(self.follow_snapshots_of(&snapshot.dir)).await?;
@@ -62,7 +62,10 @@ impl Follow<'_> {
         } else if needs_search {
             let mut located = Box::pin(inodes.client.fs().locate(id, &self.path)).await?;
             if matches!(located, Located::Unknown) && !is_ambiguous && Caller::is_nfsd() {
+                // Renames go on during a scan.
+                _renames = None;
                 located = Box::pin(inodes.locate_by_hints(id)).await?;
+                _renames = inodes.pause_renames().await;
             }
             match located {
                 Located::At(path) if path != self.path => drop(inodes.attach(id, &path).await?),

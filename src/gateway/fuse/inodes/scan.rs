@@ -2,9 +2,13 @@
 //! also fills the index.
 
 use super::export::Export;
+use super::paths::is_stale;
 use super::state::Inodes;
 use dfs_client::types::{DfsPath, FileId, Kind};
-use dfs_client::{Code, EventKind, Reason, Result, WalkOptions, WalkStep, Watch, WatchOptions};
+use dfs_client::{
+    Cursor, Error, EventKind, Reason, Result, WalkOptions, WalkStep, Watch, WatchOptions,
+};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -14,9 +18,12 @@ use tokio::time::{sleep, timeout};
 const PAUSE_FACTOR: u32 = 4;
 /// Interval between writes to the index, and the pause after a failed scan.
 const TICK: Duration = Duration::from_secs(1);
-/// The changes of the tree that are examined after a walk, and the silence that ends them.
-const EVENTS_MAX: usize = 100_000;
-const QUIET_AFTER: Duration = Duration::from_millis(200);
+/// How long the renames after a walk may take. The scan then fails, and shows no file to be missing.
+const CATCH_UP_MAX: Duration = Duration::from_secs(300);
+/// A watch that is silent for this long has no more events, even if its cursor cannot be compared, as
+/// after a merge of shards. It outlasts an election.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+const CURSOR_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Inodes {
     /// Starts the background tasks of an exported mount. They end with it.
@@ -34,13 +41,18 @@ impl Inodes {
     async fn scan(&self, export: &Export) -> Result<()> {
         self.fetch(self.root).await?;
         let root = self.path(self.root)?;
-        let options = WatchOptions {
-            from: None,
-            recursive: true,
-        };
-        let mut watch = self.client.fs().watch(&root, options).await?;
+        let mut watch = self.watch(&root).await?;
         self.walk(export, &root).await?;
-        self.visit_renames(export, &mut watch).await
+        let catch_up = async {
+            loop {
+                let end = self.watch(&root).await?.cursor();
+                if self.visit_renames(export, &mut watch, &end).await? {
+                    return Ok(());
+                }
+            }
+        };
+        let caught_up = timeout(CATCH_UP_MAX, catch_up).await;
+        caught_up.unwrap_or_else(|_| Err(Error::unavailable("directories keep being renamed")))
     }
 
     async fn walk(&self, export: &Export, dir: &DfsPath) -> Result<()> {
@@ -53,33 +65,45 @@ impl Inodes {
         Ok(())
     }
 
-    async fn visit_renames(&self, export: &Export, watch: &mut Watch) -> Result<()> {
-        let mut until = self.now();
-        for _ in 0..EVENTS_MAX {
-            let Ok(event) = timeout(QUIET_AFTER, watch.next()).await else {
-                break;
+    async fn watch(&self, root: &DfsPath) -> Result<Watch> {
+        let options = WatchOptions {
+            from: None,
+            recursive: true,
+        };
+        self.client.fs().watch(root, options).await
+    }
+
+    /// Visits what was renamed before `end`. Returns false if a directory had moved on, so that a later
+    /// event names it.
+    async fn visit_renames(
+        &self,
+        export: &Export,
+        watch: &mut Watch,
+        end: &Cursor,
+    ) -> Result<bool> {
+        let mut moved_on = BTreeSet::new();
+        let mut silence = Duration::ZERO;
+        while !has_reached(&watch.cursor(), end) && silence < SILENCE_MAX {
+            // The cursor also advances without an event.
+            let Ok(event) = timeout(CURSOR_CHECK_INTERVAL, watch.next()).await else {
+                silence += CURSOR_CHECK_INTERVAL;
+                continue;
             };
-            let event = match event {
-                Err(error) if error.code == Code::HistoryGone => break,
-                event => event?,
+            silence = Duration::ZERO;
+            let event = event?;
+            let EventKind::Rename { kind, .. } = event.kind else {
+                continue;
             };
-            if let EventKind::Rename { kind, .. } = event.kind {
-                self.visit(export, event.id, event.path.clone()).await;
-                if kind == Kind::Dir {
-                    match self.walk(export, &event.path).await {
-                        // It has moved on, so a later event names it.
-                        Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => {
-                            until = self.now();
-                        }
-                        walked => walked?,
-                    }
+            self.visit(export, event.id, event.path.clone()).await;
+            if kind == Kind::Dir {
+                moved_on.remove(&event.id);
+                match self.walk(export, &event.path).await {
+                    Err(error) if is_stale(&error) => _ = moved_on.insert(event.id),
+                    walked => walked?,
                 }
             }
-            if event.time > until {
-                break;
-            }
         }
-        Ok(())
+        Ok(moved_on.is_empty())
     }
 
     async fn visit(&self, export: &Export, id: FileId, path: DfsPath) {
@@ -88,6 +112,11 @@ impl Inodes {
             export.index.flush().await;
         }
     }
+}
+
+fn has_reached(cursor: &Cursor, end: &Cursor) -> bool {
+    let reached = cursor.revisions();
+    (end.revisions().iter()).all(|(shard, end)| reached.get(shard).is_some_and(|at| at >= end))
 }
 
 async fn run_scans(inodes: Weak<Inodes>, is_wanted: Arc<Notify>) {
@@ -104,7 +133,7 @@ async fn run_scans(inodes: Weak<Inodes>, is_wanted: Arc<Notify>) {
         let started = inodes.start();
         let scanned = inodes.scan(export).await;
         let took = inodes.start().saturating_sub(started);
-        let mut pause = took.saturating_sub(QUIET_AFTER) * PAUSE_FACTOR;
+        let mut pause = took * PAUSE_FACTOR;
         match scanned {
             Ok(()) => tracing::info!(?took, "scanned the export for unknown file handles"),
             Err(error) => {

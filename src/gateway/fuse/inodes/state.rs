@@ -117,9 +117,8 @@ impl Inodes {
             root_stat,
             rights_read_at: now,
         };
-        let export = options.export_dir.clone().map(|dir| Export::new(&env, dir));
         Inodes {
-            export: export.map(Arc::new),
+            export: None,
             client,
             env,
             options,

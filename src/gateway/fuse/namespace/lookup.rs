@@ -26,7 +26,14 @@ impl Namespace {
         };
         let dir = self.inodes.file_id(parent);
         let found = self.files.look_up(caller, dir, &name).await?;
-        Ok(self.entry(dir, &name, found).await)
+        let stat = &found.known.stat;
+        let kept = (self.files.keeps_lookups() && stat.kind == Kind::File).then(|| stat.clone());
+        let entry = self.entry(dir, &name, found).await;
+        if let Some(stat) = kept {
+            // This caches them, for Samba's ACL. After a failure, the call that needs them reports it.
+            let _ = Box::pin(self.xattrs_of("lookup", &stat)).await;
+        }
+        Ok(entry)
     }
 
     /// Returns the reply for an entry, with what the mount has not committed yet, and counts a lookup.

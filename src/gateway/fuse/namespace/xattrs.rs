@@ -139,10 +139,8 @@ impl Namespace {
             }
             Ok(xattrs)
         };
-        match Box::pin(inodes.with_entry(stat.id, request)).await {
-            Err(error) if self.files.kept_stat(stat.id, &error).is_some() => Ok(Arc::default()),
-            xattrs => xattrs.map_err(|error| errno::report(call, &error)),
-        }
+        let xattrs = Box::pin(inodes.with_entry(stat.id, request)).await;
+        xattrs.map_err(|error| errno::report(call, &error))
     }
 }
 

@@ -20,7 +20,7 @@ const LOOKUPS_MAX: usize = 4;
 
 impl Files {
     /// Returns whether each lookup keeps the version that it has found.
-    pub(super) fn keeps_lookups(&self) -> bool {
+    pub fn keeps_lookups(&self) -> bool {
         self.inodes.options.strict && self.inodes.ids.kernel_checks
     }
 

@@ -75,6 +75,11 @@ impl SharedRetries {
     /// Like [`record`](Self::record), for a lookup that belongs to no second attempt.
     pub fn keep(&mut self, now: Duration, newest: Newest) {
         self.kept_until = now + FOUND_FOR;
+        if self.found.len() >= FILES_MAX {
+            let oldest = self.found.iter().min_by_key(|(_, it)| it.asked);
+            let oldest = oldest.map_or(newest.stat.id, |(id, _)| *id);
+            self.found.remove(&oldest);
+        }
         self.record(now, newest.stat.clone(), Some(newest));
     }
 

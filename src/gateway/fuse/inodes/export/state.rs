@@ -3,11 +3,11 @@
 use super::index::PathIndex;
 use super::searches::Searches;
 use crate::kernel::{Caller, Pid};
-use dfs_client::Env;
+use dfs_client::{Env, Error, procfs};
 use fuser::Errno;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Threads whose kind is remembered, and for how long. Linux gives a pid to another thread only after it
@@ -20,6 +20,8 @@ const VERIFIER_CHANGE_MAX: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// While this is 1, the server grants NFSv4 delegations.
 const LEASES_SETTING: &str = "/proc/sys/fs/leases-enable";
+/// The name of the host's pid namespace: `PROC_PID_INIT_INO` of Linux.
+const HOST_PID_NAMESPACE: &str = "pid:[4026531836]";
 
 /// What an exported mount keeps for the NFS server.
 pub struct Export {
@@ -35,34 +37,41 @@ pub struct Export {
 impl Export {
     /// Takes the local directory of the index. An earlier process may have lost uncommitted bytes, so the
     /// write verifier starts as outdated.
-    pub fn new(env: &Env, index_dir: PathBuf) -> Export {
+    ///
+    /// # Errors
+    /// `usage` if the threads of the server could not be told from programs.
+    pub fn new(env: &Env, index_dir: PathBuf) -> Result<Export, Error> {
+        let namespace = std::fs::read_link("/proc/self/ns/pid");
+        if !namespace.is_ok_and(|it| it == Path::new(HOST_PID_NAMESPACE)) {
+            let error = Error::usage("--export needs the pid namespace of the host, and its /proc");
+            return Err(error.hint("mount outside the container, or start that with `--pid host`"));
+        }
         if std::fs::read(LEASES_SETTING).is_ok_and(|value| value.starts_with(b"1")) {
             tracing::warn!(
                 "NFSv4 clients with a delegation would miss changes from other machines; run \
                  `sysctl fs.leases-enable=0`"
             );
         }
-        Export {
+        Ok(Export {
             index: PathIndex::new(env.clone(), index_dir),
             searches: Searches::default(),
             env: env.clone(),
             threads: Cache::new(THREADS_MAX),
             verifier_outdated_until: Mutex::new(None),
-        }
+        })
     }
 
-    /// Returns whether a thread belongs to the NFS server. One that `/proc` does not show counts as such.
+    /// Returns whether a thread belongs to the NFS server.
     pub fn is_nfsd(&self, thread: Option<Pid>) -> bool {
         let now = self.env.clock.now();
         let known = self.threads.get(&thread);
         if let Some((is_nfsd, _)) = known.filter(|(_, at)| now < *at + THREAD_KNOWN_FOR) {
             return is_nfsd;
         }
-        let stat = Caller::proc_dir(thread).map(|dir| std::fs::read(dir.join("stat")));
-        let is_nfsd = match stat {
-            Some(Ok(stat)) => describes_nfsd(&String::from_utf8_lossy(&stat)),
-            Some(Err(_)) | None => true,
-        };
+        // Not `stat`, which waits for an `execve` that may be waiting for this very request.
+        let status =
+            Caller::proc_dir(thread).and_then(|dir| std::fs::read(dir.join("status")).ok());
+        let is_nfsd = status.is_some_and(|it| describes_nfsd(&String::from_utf8_lossy(&it)));
         self.threads.insert(thread, (is_nfsd, now));
         is_nfsd
     }
@@ -93,16 +102,13 @@ impl Export {
     }
 }
 
-/// Returns whether the text of `/proc/PID/stat` is that of a kernel thread of the NFS server.
-fn describes_nfsd(stat: &str) -> bool {
-    /// The flag of a kernel thread, from `linux/sched.h`.
-    const PF_KTHREAD: u32 = 0x0020_0000;
-    let Some((start, fields)) = stat.rsplit_once(") ") else {
-        return false;
-    };
-    let flags = fields.split(' ').nth(6).and_then(|it| it.parse().ok());
-    let name = start.split_once(" (").map(|(_, name)| name);
-    matches!(name, Some("nfsd" | "lockd")) && flags.is_some_and(|it: u32| it & PF_KTHREAD != 0)
+/// Returns whether the text of `/proc/PID/status` is that of a kernel thread of the NFS server. A program
+/// can choose its name, but not its parent.
+fn describes_nfsd(status: &str) -> bool {
+    const KTHREADD: u64 = 2;
+    let name = status.lines().next();
+    matches!(name, Some("Name:\tnfsd" | "Name:\tlockd"))
+        && procfs::number(status, "PPid:", 10) == Some(KTHREADD)
 }
 
 #[cfg(test)]
@@ -111,10 +117,10 @@ mod tests {
 
     #[test]
     fn no_program_can_pass_for_the_server() {
-        let stat = |name: &str, flags: u32| format!("71 ({name}) S 2 0 0 0 -1 {flags} 0 0 0 0\n");
-        assert!(describes_nfsd(&stat("nfsd", 0x0020_0040)));
-        assert!(!describes_nfsd(&stat("nfsd", 0x0040_0000)));
-        assert!(!describes_nfsd(&stat("loop0", 0x0020_0040)));
-        assert!(!describes_nfsd(&stat("nfsd) S 2 0 0 0 -1 2097216 ", 0)));
+        let status =
+            |name: &str, parent: u32| format!("Name:\t{name}\nPid:\t71\nPPid:\t{parent}\n");
+        assert!(describes_nfsd(&status("nfsd", 2)));
+        assert!(!describes_nfsd(&status("nfsd", 20)));
+        assert!(!describes_nfsd(&status("loop0", 2)));
     }
 }
