@@ -181,7 +181,7 @@ install_files() {
     own 644 "$share/zsh/site-functions/_dfs" <completions/dfs.zsh || true
     own 644 "$share/fish/vendor_completions.d/dfs.fish" <completions/dfs.fish || true
     for file in man/*.1; do own 644 "$share/man/man1/${file#man/}" <"$file" || true; done
-    for file in dfs-mount.service monitoring/*; do
+    for file in dfs-mount.service monitoring/* nfs/* samba/*; do
         own 644 "$share/dfs/$file" < <(with_prefix "$file") || true
     done
     while read -r file; do

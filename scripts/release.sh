@@ -79,7 +79,7 @@ make_tarball() {
     install -m 755 packaging/install.sh "$tree/"
     set_data_format "$tree/install.sh"
     cp -r README.md CHANGELOG.md CONTRIBUTING.md LICENSE SECURITY.md docs "$tree/"
-    cp -r packaging/{*.service,*.timer,ansible} "$tree/"
+    cp -r packaging/{*.service,*.timer,ansible,nfs,samba} "$tree/"
     cp packaging/monitoring/{alerts.yml,dashboard.json,prometheus.yml} "$tree/monitoring/"
     for shell in bash zsh fish; do
         "${program[@]}" completions "$shell" >"$tree/completions/dfs.$shell"
