@@ -191,6 +191,31 @@ unpack_packages() (
     rm -r "$apt"
 )
 
+need_samba() {
+    need smbd samba
+    need smbclient smbclient
+    need smbtorture samba-testsuite
+    compgen -G '/usr/lib/*/samba/vfs/shadow_copy2.so' >/dev/null || install_package samba-vfs-modules Samba
+}
+
+install_user_mode_linux() {
+    unpack_packages "" user-mode-linux
+    mkdir -p "$prefix/lib"
+    ln -s ../usr/lib/uml/modules "$prefix/lib/modules"
+    depmod --basedir "$prefix" "$(ls "$prefix/lib/modules")"
+    ln -s ../usr/bin/linux.uml "$prefix/bin/"
+}
+
+# A kernel that runs as a process, with the NFS server and the NFS and SMB clients.
+need_guest() {
+    need ip iproute2
+    need depmod kmod
+    need rpcbind rpcbind
+    need mount.nfs nfs-common
+    need exportfs nfs-kernel-server
+    install_once user-mode-linux install_user_mode_linux "$(</etc/os-release)"
+}
+
 # dependency_of PACKAGE PREFIX: prints the dependency whose name starts like that.
 dependency_of() { apt-cache depends "$1" | sed -n "s/^ *Depends: \($2.*\)/\1/p"; }
 

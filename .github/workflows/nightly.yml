@@ -28,6 +28,7 @@ jobs:
           - mount
           - console
           - python
+          - servers
           - upgrade
           - ops
           - planted

@@ -5,7 +5,7 @@
 # Usage: tests/e2e/run.sh [--quick] [PATH...] [PYTEST-OPTION...]
 #
 #   --quick   leave out the tests marked `slow`. Without it, all but console need micromamba
-#   PATH      s3, http, mount, console, python, ops, or a file or test in one of them (default: all)
+#   PATH      s3, http, mount, console, python, ops, servers, or a file or test in one of them (default: all)
 #
 # DFS names a dfs binary to use instead of a build (debug with --quick, otherwise release).
 # PYTHON_EXTENSION likewise names a libdfs_python.so.

@@ -1,0 +1,1 @@
+"""Tests of Samba and the kernel's NFS server on a mount."""
