@@ -51,7 +51,7 @@ def owner_and_mode(path):
 def test_new_entries_belong_to_their_user_and_others_cannot_change_them(smb, elsewhere):
     assert smb("mkdir d", "put text d/f") == []
     assert owner_and_mode(elsewhere / "d") == (ANN, 0o775)
-    assert owner_and_mode(elsewhere / "d/f") == (ANN, 0o664)
+    assert owner_and_mode(elsewhere / "d/f") == (ANN, 0o764)
     assert smb("get d/f copy", user="bob") == []
     for command in "put text d/f", "put text d/new", "rename d/f d/g", "del d/f":
         assert smb(command, user="bob") == ["ACCESS_DENIED"], command
@@ -156,5 +156,7 @@ def test_smbtorture_has_the_same_results_as_on_a_local_disk(samba, tmp_path, sui
     local = background(results, "local")
     on_dfs = results("dfs")
     print(on_dfs)
-    assert "success" in on_dfs.values()
+    # A share that refused most requests would also give equal results.
+    outcomes = list(on_dfs.values())
+    assert outcomes.count("success") > outcomes.count("failure"), on_dfs
     assert on_dfs == local.result(), (tmp_path / "dfs.log").read_text()[-6000:]
