@@ -19,7 +19,9 @@ class Lan(contextlib.ExitStack):
         super().__init__()
         # The namespace lasts as long as this process, which ends when its input is closed.
         command = ["unshare", "--net", "sh", "-c", "echo; exec cat"]
-        holder = self.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        # In its own session it survives Ctrl-C, after which the clean-up still needs it.
+        holder = self.enter_context(subprocess.Popen(command, start_new_session=True, **pipes))
         assert holder.stdout.readline(), "cannot create a network namespace"
         self._namespace = f"/proc/{holder.pid}/ns/net"
         self._numbers = itertools.count(10)

@@ -1,6 +1,8 @@
 """The kernel's NFS server and client in guests, configured with the files of packaging/nfs/."""
 
+import os
 import shlex
+import signal
 
 from e2e.harness import REPOSITORY, until
 
@@ -28,12 +30,11 @@ class Server(Guest):
         super().__init__(lan, **options)
         self.service_address = service_address
         self.log_file_of_mount = self.dir / "mount.log"
-        self._mount_command = None
+        self._mount_command = self._mount_pid = None
 
-    def set_up(self, squash_root=False):
-        exports = (FILES / "dfs.exports").read_text()
-        if not squash_root:
-            exports = exports.replace("(rw,", "(rw,no_root_squash,")
+    def set_up(self):
+        # The tests run as root.
+        exports = (FILES / "dfs.exports").read_text().replace("(rw,", "(rw,no_root_squash,")
         self.sh(f"""
             {_START_RPC}
             mkdir {EXPORT}
@@ -47,9 +48,9 @@ class Server(Guest):
             hostname server
         """)
 
-    def serve(self, cluster, remote, **options):
+    def serve(self, cluster, remote):
         """Does all that a new machine needs to export that directory."""
-        self.set_up(**options)
+        self.set_up()
         self.use(cluster, remote)
         self.start_mount()
         self.start_nfsd()
@@ -69,15 +70,14 @@ class Server(Guest):
             command = command.replace(example, str(actual))
         self._mount_command = f"DFS_CONFIG={cluster.env['DFS_CONFIG']} {command}"
 
-    def start_mount(self, *flags):
-        self.sh(f"{self._mount_command} {' '.join(flags)}")
+    def start_mount(self):
+        self.sh(self._mount_command)
+        self._mount_pid = int(self.sh("pgrep -f -- ' --daemo[n] '"))
 
-    def stop_mount(self, signal="TERM"):
+    def stop_mount(self, sig=signal.SIGTERM):
         """Sends the signal, and waits for the process to end."""
-        # The guest has no other process with that argument.
-        pid = self.sh("pgrep -f -- ' --expor[t] '").strip()
-        self.sh(f"kill -{signal} {pid}")
-        until(lambda: not self.sh(f"ls -d /proc/{pid} 2>/dev/null", status=None), "the mount has ended", 90)
+        self.call(os.kill, self._mount_pid, sig)
+        until(lambda: not self.call(os.path.exists, f"/proc/{self._mount_pid}"), "the mount has ended", 90)
 
     def start_nfsd(self):
         times = f"--grace-time {GRACE_SECONDS} --lease-time {GRACE_SECONDS}"
@@ -102,9 +102,6 @@ class Server(Guest):
             ip link set vec0 down; ip link set vec0 up
         """)
 
-    def release_address(self):
-        self.sh(f"ip address delete {self.service_address}/24 dev vec0")
-
     def mount_log(self):
         return self.log_file_of_mount.read_text(errors="replace") if self.log_file_of_mount.exists() else ""
 
@@ -116,14 +113,8 @@ class Client(Guest):
     def set_up(self):
         self.sh(_START_RPC)
 
-    def mount(self, server, version, path="/mnt"):
+    def mount(self, server, version, path="/mnt", *options):
         # The default is to wait for a minute before a request is sent again.
-        options = f"vers={version},hard,timeo=50"
+        options = ",".join([f"vers={version}", "hard", "timeo=50", *options])
         self.sh(f"mkdir -p {path}; mount -t nfs -o {options} {server.service_address}:{EXPORT} {path}")
         return path
-
-    def start_writeback(self, descriptor):
-        """Sends a file's dirty pages to the server, without a commit."""
-        sync_file_range_write = 2
-        call = f"sync_file_range({descriptor}, 0, 0, {sync_file_range_write})"
-        assert self.call(eval, f"__import__('ctypes').CDLL(None).{call}") == 0

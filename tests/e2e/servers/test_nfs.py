@@ -213,18 +213,20 @@ def test_fsx_and_git_run_through_restarts(site, client, top, elsewhere):
 
 
 @pytest.mark.parametrize("restarts_nfsd", [False, True], ids=["nfsd stays", "nfsd restarts"])
-def test_a_client_resends_what_a_killed_mount_had_not_committed(site, client, top, elsewhere, restarts_nfsd):
-    server, content = site.server, random_bytes(2 * MIB)
-    client.sh("echo 1 >first; seq 100000 >second", top)  # The mount's first commit is slow.
+def test_a_client_resends_what_a_killed_mount_had_not_committed(
+    site, version, remote, elsewhere, restarts_nfsd
+):
+    server, client, content = site.server, site.client, random_bytes(MIB)
+    # With these options, `write` returns once the server has the bytes, and sends no commit.
+    options = ["nosharecache", "write=wait", "wsize=131072"]
+    top = client.mount(server, version, f"/mnt{remote}", *options) + remote
     with client.opened(f"{top}/f", os.O_WRONLY | os.O_CREAT) as file:
-        client.call(os.write, file, content[:MIB])
+        client.call(os.write, file, content[: MIB // 2])
         client.call(os.fsync, file)
-        client.call(os.write, file, content[MIB:])
-        client.start_writeback(file)
-        size = lambda: server.call(os.path.getsize, f"{EXPORT}/{elsewhere.name}/f")
-        until(lambda: size() == len(content), "the mount has all bytes", interval=0.01)
-        server.stop_mount("KILL")
-        assert (elsewhere / "f").stat().st_size < len(content), "nothing was uncommitted"
+        client.call(os.write, file, content[MIB // 2 :])
+        assert server.call(os.path.getsize, f"{EXPORT}{remote}/f") == MIB
+        server.stop_mount(signal.SIGKILL)
+        assert (elsewhere / "f").stat().st_size < MIB, "nothing was uncommitted"
 
         if restarts_nfsd:
             server.stop_nfsd()
@@ -234,7 +236,9 @@ def test_a_client_resends_what_a_killed_mount_had_not_committed(site, client, to
         else:
             server.sh("exportfs -f")
         client.call(os.fsync, file)
-        assert (elsewhere / "f").read_bytes() == content
+        is_intact = (elsewhere / "f").read_bytes() == content
+        assert is_intact
+    client.sh(f"umount /mnt{remote}")
     assert conflict_copies(elsewhere) == []
 
 
