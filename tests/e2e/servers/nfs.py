@@ -40,6 +40,9 @@ class Server(Guest):
             mkdir {EXPORT}
             echo {shlex.quote(exports)} >/run/exports
             mount --bind /run/exports /etc/exports
+            # Debian's settings make the server look up each user's groups, and it has no users.
+            touch /run/nfs.conf
+            mount --bind /run/nfs.conf /etc/nfs.conf
             sysctl --quiet --load {FILES}/60-dfs-export.conf
             mount -t nfsd nfsd /proc/fs/nfsd
             nfsdcld --pipefsdir /run/rpc_pipefs

@@ -212,7 +212,8 @@ def test_fsx_and_git_run_through_restarts(site, client, top, elsewhere):
     assert conflict_copies(elsewhere) == []
 
 
-@pytest.mark.parametrize("restarts_nfsd", [False, True], ids=["nfsd stays", "nfsd restarts"])
+# With NFSv4, a server that is not restarted keeps the files of the dead mount open, and clients get EIO.
+@pytest.mark.parametrize(("version", "restarts_nfsd"), [("3", False), ("3", True), ("4.2", True)])
 def test_a_client_resends_what_a_killed_mount_had_not_committed(
     site, version, remote, elsewhere, restarts_nfsd
 ):
