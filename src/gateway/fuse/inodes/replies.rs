@@ -10,7 +10,7 @@ use fuser::INodeNo;
 use std::time::Duration;
 
 impl Inodes {
-    /// See [`ShownPermissions::show`].
+    /// See [`ShownPermissions::show`](super::shown::ShownPermissions::show).
     pub fn show_permissions(&self, stat: &Stat) -> Duration {
         if !self.ids.kernel_checks {
             return Duration::ZERO;
