@@ -12,6 +12,7 @@ _NAMES = [
     "mount_programs",
     "delegations",
     "mount",
+    "servers",
     "cluster",
     "threads",
     "redundancy",
