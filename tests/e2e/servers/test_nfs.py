@@ -255,12 +255,14 @@ def test_a_large_directory_is_listed_across_a_restart_and_removed(
 import os
 entries = os.scandir("d")
 print(next(entries).name)
+open("/run/paused", "w").close()
 open("/run/resume").close()
 print(*(entry.name for entry in entries))
 """
-    client.sh("rm -f /run/resume; mkfifo /run/resume")
+    client.sh("rm -f /run/paused /run/resume; mkfifo /run/resume")
     listing = background(client.sh, f"python3 -c '{reader}'", top)
-    until(lambda: "wait_for_partner" in client.sh("cat /proc/[0-9]*/wchan", status=None), "the reader waits")
+    until(lambda: listing.done() or client.call(os.path.exists, "/run/paused"), "the reader waits")
+    assert not listing.done(), listing.result()
     site.server.restart()
     client.sh(": >/run/resume")
     assert sorted(listing.result().split()) == names
