@@ -31,6 +31,7 @@ jobs:
           - servers
           - upgrade
           - ops
+          - kubernetes
           - planted
           - planted-sim
           - advisories

@@ -5,7 +5,8 @@
 # Usage: tests/e2e/run.sh [--quick] [PATH...] [PYTEST-OPTION...]
 #
 #   --quick   leave out the tests marked `slow`. Without it, all but console need micromamba
-#   PATH      s3, http, mount, console, python, ops, servers, or a file or test in one of them (default: all)
+#   PATH      s3, http, mount, console, python, ops, servers, kubernetes, or a file or test in one
+#             of them (default: all)
 #
 # DFS names a dfs binary to use instead of a build (debug with --quick, otherwise release).
 # PYTHON_EXTENSION likewise names a libdfs_python.so.
@@ -97,6 +98,7 @@ if [ "$profile" = release ]; then
         groups+=(dataframes)
     fi
 fi
+if is_selected kubernetes; then groups+=(kubernetes); fi
 if is_selected console; then want_browser; fi
 if is_selected console || is_selected ops || is_selected s3; then need_oidc_provider; fi
 need_e2e_tools "${groups[@]}"
