@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Makes dist/dfs-VERSION-ARCHITECTURE-linux.tar.gz, a Debian package, and their checksums. Both have the
 # static binary, install.sh, systemd units, completions, man pages, documents and monitoring files. The
-# tarball also has the Ansible playbook. A build for this machine's architecture also makes the Python wheel.
+# tarball also has the Ansible playbook and the Helm chart. A build for this machine's architecture also
+# makes the Python wheel.
 #
 # Usage: scripts/release.sh [x86_64] [aarch64]     (default: this machine's architecture)
 #
@@ -79,7 +80,8 @@ make_tarball() {
     install -m 755 packaging/install.sh "$tree/"
     set_data_format "$tree/install.sh"
     cp -r README.md CHANGELOG.md CONTRIBUTING.md LICENSE SECURITY.md docs "$tree/"
-    cp -r packaging/{*.service,*.timer,ansible,nfs,samba} "$tree/"
+    cp -r packaging/{*.service,*.timer,ansible,helm,nfs,samba} "$tree/"
+    sed -i "s/^version: .*/version: $version/" "$tree/helm/dfs/Chart.yaml"
     cp packaging/monitoring/{alerts.yml,dashboard.json,prometheus.yml} "$tree/monitoring/"
     for shell in bash zsh fish; do
         "${program[@]}" completions "$shell" >"$tree/completions/dfs.$shell"

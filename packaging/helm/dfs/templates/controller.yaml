@@ -1,0 +1,69 @@
+{{- $values := .Values.controller }}
+{{- $cluster := join "," $values.cluster }}
+{{- if and .Values.nodes.enabled (not $cluster) }}
+{{- $cluster = include "dfs.nodeAddresses" . }}
+{{- end }}
+{{- /* Longer than a request of dfs with its retries, so that an election fails no call. */}}
+{{- $common := list "--leader-election" "--timeout=60s" }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ .Release.Name }}-controller
+  labels: {{- include "dfs.labels" (list . "controller") | nindent 4 }}
+spec:
+  # Mounted volumes work without the controller.
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {{- include "dfs.labels" (list . "controller") | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "dfs.labels" (list . "controller") | nindent 8 }}
+    spec:
+      serviceAccountName: {{ .Release.Name }}-controller
+      priorityClassName: system-cluster-critical
+      # The variables of a Service named `dfs` would look like settings.
+      enableServiceLinks: false
+      {{- include "dfs.placement" (list . $values) | nindent 6 }}
+      {{- include "dfs.unprivilegedPod" . | nindent 6 }}
+      containers:
+        - name: dfs
+          {{- include "dfs.image" . | nindent 10 }}
+          args:
+            - csi
+            - controller
+            - --endpoint=unix:///csi/csi.sock
+            - --driver-name={{ .Values.driverName }}
+            - {{ print "--root=" $values.root | quote }}
+            {{- range $values.static }}
+            - {{ print "--static=" . | quote }}
+            {{- end }}
+          env:
+            - {name: DFS_IDENTITY, value: /etc/dfs-identity/identity.dfs}
+            {{- with $cluster }}
+            - {name: DFS_CLUSTER, value: {{ . | quote }}}
+            {{- end }}
+          livenessProbe:
+            httpGet: {path: /healthz, port: 9808}
+            periodSeconds: 30
+            timeoutSeconds: 10
+            failureThreshold: 5
+          resources: {{ $values.resources | toJson }}
+          {{- include "dfs.unprivilegedContainer" . | nindent 10 }}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+            - {name: identity, mountPath: /etc/dfs-identity, readOnly: true}
+            - {name: home, mountPath: /data}
+        {{- include "dfs.sidecar" (concat (list . "provisioner") $common) | nindent 8 }}
+        {{- include "dfs.sidecar" (concat (list . "attacher") $common) | nindent 8 }}
+        {{- /* Volumes grow while they are in use, so the resizer need not watch pods. */}}
+        {{- include "dfs.sidecar" (concat (list . "resizer" "--handle-volume-inuse-error=false") $common) | nindent 8 }}
+        {{- if .Values.snapshots.enabled }}
+        {{- include "dfs.sidecar" (concat (list . "snapshotter") $common) | nindent 8 }}
+        {{- end }}
+        {{- include "dfs.sidecar" (list . "livenessProbe" "--http-endpoint=:9808" "--probe-timeout=8s") | nindent 8 }}
+      volumes:
+        - {name: socket, emptyDir: {}}
+        - {name: home, emptyDir: {}}
+        - name: identity
+          secret: {secretName: {{ $values.identitySecret | quote }}, defaultMode: 0400}
