@@ -171,6 +171,19 @@ need_podman() {
     need ip iproute2
 }
 
+need_containerd() {
+    need runc runc
+    need containerd containerd
+    [ -e /usr/lib/cni/bridge ] || install_package containernetworking-plugins "the network of pods"
+}
+
+# For container images without libraries.
+need_static_busybox() {
+    if ! command -v busybox >/dev/null || ldd "$(command -v busybox)" &>/dev/null; then
+        install_package busybox-static busybox
+    fi
+}
+
 need_pgbackrest() {
     need pgbackrest pgbackrest
     need_postgres

@@ -1,4 +1,4 @@
-"""Fixtures that run the plugins of `dfs csi` as plain processes."""
+"""Fixtures that run the plugins of `dfs csi` as plain processes, and fixtures that run Kubernetes."""
 
 import contextlib
 import itertools
@@ -12,7 +12,9 @@ import pytest
 
 from e2e.harness import run, why_no_fuse
 
+from . import dns, host, images
 from .csi import Plugin
+from .kube import Kubernetes, provide_kubernetes
 
 _root_numbers = itertools.count(1)
 
@@ -79,3 +81,35 @@ def controller(new_plugin, root, directory):
 def node(new_plugin):
     """A node plugin. It needs root and FUSE."""
     return new_plugin("node")
+
+
+@pytest.fixture(scope="module")
+def api_server():
+    """A `Kubernetes` that stores and validates objects, but runs nothing."""
+    if reason := host.why_no_host():
+        pytest.skip(reason)
+    provide_kubernetes()
+    with tempfile.TemporaryDirectory(prefix="kube-") as directory, host.booted(Path(directory)) as machine:
+        kube = Kubernetes(machine)
+        kube.start_api_server()
+        yield kube
+
+
+@pytest.fixture(scope="module")
+def kube(api_server):
+    """A `Kubernetes` that runs pods, with the images of `images`."""
+    api_server.start_controllers()
+    api_server.start_containerd()
+    images.build_all(api_server.host, os.environ["DFS"])
+    api_server.start_kubelet()
+    with dns.serving(api_server):
+        yield api_server
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Adds the state of Kubernetes to the report of a failed test."""
+    report = yield
+    if report.failed and (kube := item.funcargs.get("api_server")):
+        report.sections.append(("Kubernetes", kube.report()))
+    return report
