@@ -23,7 +23,7 @@ class Release:
             "replicas": 3,
             "hostNetwork": False,
             "minReadySeconds": 0,
-            "storage": {"className": namespace, "size": "1Gi"},
+            "storage": {"className": "local", "size": "1Gi"},
             "resources": {"requests": {"cpu": "10m", "memory": "64Mi"}},
             "env": [{"name": "DFS_LOG_SEGMENT_SIZE", "value": "2MiB"}],
         }
@@ -64,7 +64,7 @@ class Release:
             "claimRef": {"namespace": self.namespace, "name": f"data-dfs-{index}"},
             "local": {"path": str(self.disk(index))},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_host]}]}},
-            "storageClassName": self.namespace,
+            "storageClassName": "local",
         }
         volume = {"metadata": {"name": self.disk(index).name}, "spec": spec}
         self.kube.request("POST", "/api/v1/persistentvolumes", volume)
