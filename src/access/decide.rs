@@ -92,9 +92,15 @@ impl Decision<'_> {
         if !scope.covers(path) {
             return Err(Verdict::deny(Rule::Scope, AccessReason::OutsidePrefix));
         }
+        let is_volume = self.principal.uid.is_attachment();
+        // The name of a volume belongs to its parent, and a new directory there would have no quota.
+        let changes_name = matches!(self.action, Action::Create | Action::Delete | Action::Erase);
+        if is_volume && changes_name && path == scope.prefix.as_str() {
+            return Err(Verdict::deny(Rule::Scope, AccessReason::OutsidePrefix));
+        }
         let needed = match (self.action.in_scopes(), self.target.subject) {
             // The permissions of a directory also open what is written after the key has been removed.
-            (Some(KeyAction::Share), Subject::Dir(..)) => Some(KeyAction::Settings),
+            (Some(KeyAction::Share), Subject::Dir(..)) if !is_volume => Some(KeyAction::Settings),
             (needed, _) => needed,
         };
         match needed.filter(|needed| !scope.actions.contains(*needed)) {

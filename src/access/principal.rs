@@ -127,7 +127,7 @@ pub enum Role {
     Anonymous,
     /// By a run of lifecycle rules. The user has started it, and must own the bucket.
     Lifecycle,
-    /// By an administrator's mount, for a process whose modes and ACLs the kernel has checked.
+    /// By an administrator's or a volume's mount, for a process whose modes and ACLs the kernel has checked.
     SharedMount(Box<LocalUser>),
     /// By a node for its own work.
     Node,

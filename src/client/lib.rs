@@ -225,6 +225,7 @@ pub use transfer::pacer::Pacer;
 // What the signatures above mention, so that a program needs no other crate of the workspace.
 pub use dfs_access as access;
 pub use dfs_core::config::cluster::Setting;
+pub use dfs_core::config::units::parse_size;
 pub use dfs_core::error::AclReason;
 pub use dfs_core::error::{AccessReason, Code, Error, Reason, Result, VersioningReason, WatchEnd};
 pub use dfs_core::{limits, types};
@@ -232,6 +233,7 @@ pub use dfs_env::real::env as real_env;
 pub use dfs_env::{Env, ScanThrottle};
 #[doc(hidden)]
 pub use dfs_env::{kv, metrics, real::procfs, worker};
+pub use dfs_identity::{HostKey, host_key_text, parse_host_key};
 pub use dfs_identity::{Identity, JoinToken, default_identity_path};
 pub use dfs_net::ClientTls;
 pub use dfs_proto::quota::{QuotaInfo, QuotaSubject};
@@ -260,4 +262,4 @@ pub use dfs_proto::{Filter, FindPosition, FindRequest, SizeTest};
 pub use dfs_proto::{Located, PosixAttrs, PosixOptions};
 pub use dfs_proto::{RequestContext, RequestedRole};
 pub use dfs_proto::{ScanEntry, ScanItem, ScanRequest};
-pub use dfs_proto::{notification, sign_in};
+pub use dfs_proto::{notification, sign_in, volume};

@@ -226,6 +226,18 @@ impl Authority {
         self.certify(&key, subject, serial, validity, addresses)
     }
 
+    /// Like [`Authority::sign_request`], for a bare Ed25519 public key. Nothing proves that its sender
+    /// has the private key, so the certificate must not claim to say who that is.
+    pub fn sign_key(
+        &self,
+        key: [u8; 32],
+        subject: &Subject,
+        serial: u64,
+        validity: Validity,
+    ) -> Result<Vec<u8>> {
+        self.certify(&RequestedKey(key), subject, serial, validity, &[])
+    }
+
     fn certify(
         &self,
         key: &impl PublicKeyData,

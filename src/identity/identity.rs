@@ -230,6 +230,7 @@ fn user_name(subject: &Subject) -> String {
     match subject {
         Subject::Node(id) => format!("node {id}"),
         Subject::User { name, .. } => name.clone(),
+        Subject::Volume(_) => subject.to_string(),
     }
 }
 

@@ -130,8 +130,8 @@ pub fn request_key_hash(request: &[u8]) -> Result<[u8; 32]> {
     Ok(blake3::derive_key("dfs 1 requested key", &key.0))
 }
 
-/// The public key of a request whose signature proves possession of the private key.
-pub(crate) struct RequestedKey([u8; PUBLIC_BYTES]);
+/// A public key to certify.
+pub(crate) struct RequestedKey(pub(crate) [u8; PUBLIC_BYTES]);
 
 impl RequestedKey {
     /// Parses and verifies a request. Safe on untrusted input.

@@ -1,7 +1,7 @@
 //! The identity of the other end of a connection, and the application protocols that it may use.
 //! Called by `Endpoint` and `Server` after the TLS handshake.
 
-use dfs_core::types::{CaGeneration, CertificateInfo, NodeId, Subject, WallTime};
+use dfs_core::types::{CaGeneration, CertificateInfo, NodeId, Subject, Uid, WallTime};
 use quinn::crypto::rustls::HandshakeData;
 use rustls_pki_types::CertificateDer;
 use std::fmt;
@@ -30,6 +30,8 @@ pub enum Peer {
         /// When the certificate expires. A connection may last longer.
         expires: WallTime,
     },
+    /// The mount of a volume, with the uid of its attachment.
+    Volume(Uid),
     /// A joiner without a certificate (`dfs-join/11` only).
     Anonymous,
 }
@@ -60,6 +62,7 @@ impl fmt::Display for Peer {
                 let role = if *admin { "administrator" } else { "user" };
                 write!(f, "{role} {name} (certificate {serial})")
             }
+            Peer::Volume(uid) => write!(f, "volume:{uid}"),
             Peer::Anonymous => f.write_str("anonymous"),
         }
     }
@@ -72,6 +75,7 @@ impl From<CertificateInfo> for Peer {
                 id,
                 serial: info.serial,
             },
+            Subject::Volume(uid) => Peer::Volume(uid),
             Subject::User { name, group, admin } => Peer::User {
                 name,
                 group,
@@ -95,6 +99,7 @@ pub(crate) fn authorize_protocol(connection: &quinn::Connection) -> Option<(&'st
     let allowed = match (&peer, alpn) {
         (Peer::Node { .. }, _) => true,
         (Peer::User { .. }, alpn) => alpn != ALPN_NODE,
+        (Peer::Volume(_), alpn) => alpn == ALPN_CLIENT,
         (Peer::Anonymous, alpn) => alpn == ALPN_JOIN,
     };
     allowed.then_some((alpn, peer))

@@ -1,11 +1,12 @@
 //! The user behind a client request, and how errors are presented to that user.
 
-use dfs_access::{Facts, Role, Scope, SessionPolicy, User};
+use dfs_access::{Facts, KeyActions, Role, Scope, SessionPolicy, User};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{CaGeneration, DfsPath, Gid, Uid, WallTime};
+use dfs_core::types::{CaGeneration, DfsPath, Gid, KeyAction, Uid, WallTime};
 use dfs_net::Account;
 use dfs_proto::delegation::HolderId;
 use dfs_proto::sign_in::IdentityId;
+use dfs_proto::volume::Attachment;
 use dfs_proto::{AccessKey, RateLimits};
 use dfs_shard::schema::command::Principal;
 use dfs_shard::schema::delegations::Depth;
@@ -17,6 +18,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) const ADMIN: &str = "admin";
 /// The uid of the first administrator, to whom automatic splits and merges are attributed.
 pub(crate) const ADMIN_UID: Uid = Uid(0);
+/// What a writable volume may do in its directory.
+const VOLUME_ACTIONS: KeyActions = KeyActions::READ_ONLY
+    .with(KeyAction::Write)
+    .with(KeyAction::Delete)
+    .with(KeyAction::Share);
+
 /// The caller of a request: the user that its certificate names, with the ids that the cluster view
 /// has for that user. `Cluster::identify` builds it.
 #[derive(Clone, Debug)]
@@ -40,6 +47,8 @@ pub(crate) struct Caller {
     pub limits: RateLimits,
     /// The access key or the session that limits this caller; `None`: the caller has a certificate.
     pub key: Option<Arc<AccessKey>>,
+    /// The attachment that confines this caller; `None`: the caller is no volume.
+    pub attachment: Option<Arc<Attachment>>,
     pub session_policy: Option<SessionPolicy>,
     /// The identity of the caller's certificate, or from which the caller's session comes.
     pub identity: Option<IdentityId>,
@@ -106,6 +115,7 @@ impl Caller {
             account: None,
             limits: RateLimits::default(),
             key: None,
+            attachment: None,
             session_policy: None,
             identity: None,
             short_lived_until: None,
@@ -123,7 +133,7 @@ impl Caller {
             uid: self.uid,
             gid: self.gid,
             groups: self.groups.clone(),
-            admin: self.admin,
+            admin: self.is_admin_of_files(),
         };
         Principal {
             user,
@@ -136,8 +146,30 @@ impl Caller {
         }
     }
 
-    /// Returns the restriction of the caller's credential; `None`: it is a certificate.
+    /// Returns whether the caller has an administrator's rights to the files in its scope. A volume has,
+    /// because its pods choose their uids. It is no administrator of anything else.
+    pub fn is_admin_of_files(&self) -> bool {
+        self.admin || self.attachment.is_some()
+    }
+
+    /// Returns the uid that the caller's client shows as its own. A volume is root.
+    pub fn shown_uid(&self) -> Uid {
+        self.attachment.as_ref().map_or(self.uid, |_| ADMIN_UID)
+    }
+
+    /// Returns the restriction of the caller's credential; `None`: it is a user's certificate.
     pub fn scope(&self) -> Option<Scope> {
+        if let Some(attachment) = &self.attachment {
+            return Some(Scope {
+                prefix: attachment.dir.clone(),
+                actions: if attachment.is_read_only {
+                    KeyActions::READ_ONLY
+                } else {
+                    VOLUME_ACTIONS
+                },
+                policy: None,
+            });
+        }
         let Some(key) = &self.key else {
             return self.context.anonymous_scope.clone();
         };

@@ -157,7 +157,7 @@ pub async fn open(start: StartParams) -> Result<Opened> {
 fn node_of(identity: &NodeCredentials) -> Result<NodeId> {
     match identity.credentials.lock().certificate_info()?.subject {
         Subject::Node(node) => Ok(node),
-        Subject::User { .. } => Err(Error::failed(
+        Subject::User { .. } | Subject::Volume(_) => Err(Error::failed(
             "the credentials belong to a user, not a node",
         )),
     }

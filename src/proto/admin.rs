@@ -19,6 +19,7 @@ use crate::notification::{Webhook, WebhookInfo};
 use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use crate::sign_in::{Binding, Provider};
+use crate::volume::{NewAttachment, VolumeCertificate};
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, Uid};
 use serde::{Deserialize, Serialize};
@@ -157,6 +158,14 @@ pub enum AdminRequest {
     SetWebhook(Box<Webhook>),
     /// Removes a webhook and all subscriptions to it.
     RemoveWebhook(String),
+    /// Lets a host use a directory. A repeat returns another certificate for the same attachment.
+    AttachVolume(NewAttachment),
+    /// Ends the attachment of a directory to a host, if there is one.
+    DetachVolume {
+        dir: DfsPath,
+        /// `None`: all hosts.
+        host: Option<[u8; 32]>,
+    },
 }
 
 /// The key that is derived from a join secret. Its `Debug` shows nothing.
@@ -247,6 +256,7 @@ pub enum AdminResponse {
     Ca(Box<CaStatus>),
     Providers(Vec<Provider>),
     Webhooks(Vec<WebhookInfo>),
+    Attached(VolumeCertificate),
 }
 
 /// The responses of all cluster members to one request.

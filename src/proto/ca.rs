@@ -4,7 +4,7 @@
 use crate::sign_in::IdentityId;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{CaGeneration, Extension, Extensions, NodeId, ShardTime, WallTime};
+use dfs_core::types::{CaGeneration, Extension, Extensions, NodeId, ShardTime, Uid, WallTime};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -218,6 +218,8 @@ pub enum CaPeerRequest {
     },
     /// Returns the key that decrypts the secrets of the access keys that are sealed under this CA.
     CipherOfCa(CaGeneration),
+    /// Has the root leader sign a certificate for the host of the attachment with this uid.
+    CertifyVolume(Uid),
 }
 
 /// The response to a [`CaPeerRequest`].

@@ -45,7 +45,7 @@ pub use crate::peer::inspection::{CopyCondition, InspectedCopy};
 pub use bulk::{
     CoalescedDigest, HeartbeatsFrom, ListAssigned, LocationsSince, ReferencedInShards, SampleLoad,
 };
-pub use ca::{CipherOfCa, ManageCa, ReissueUser, StoreCaStep};
+pub use ca::{CertifyVolume, CipherOfCa, ManageCa, ReissueUser, StoreCaStep};
 pub use chunk_read::{GetChunk, GetFragments, Inspect, LocateFragments, WrongParity};
 pub use chunk_repair::{Damage, DiskLost, Losses, Missing, NameLostFiles, Referenced};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk, RelayChunk};

@@ -59,6 +59,7 @@ mod peer;
 mod read;
 mod recovery;
 pub mod sign_in;
+pub mod volume;
 pub mod watch;
 
 pub use accounts::{

@@ -92,6 +92,12 @@ impl RootBatch<'_> {
             RootCommand::SetWebhook(webhook) => self.set_webhook(*webhook),
             RootCommand::RemoveWebhook(name) => self.remove_webhook(&name),
             RootCommand::ChangeSubscriptions(change) => self.change_subscriptions(*change),
+            RootCommand::AttachVolume {
+                user,
+                identity,
+                new,
+            } => self.attach_volume(&user, identity, new),
+            RootCommand::DetachVolume { dir, host } => self.detach_volume(&dir, host),
             RootCommand::RemoveToken(id) => self.remove_token(id),
             RootCommand::AddAccessKey { ca, user, key } => self.add_access_key(ca, &user, *key),
             RootCommand::Ca { change, node, time } => self.change_ca(*change, node, time),

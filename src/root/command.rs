@@ -10,6 +10,7 @@ use dfs_core::types::{
 use dfs_proto::ca::{Step, TrustedCa};
 use dfs_proto::notification::{SubscriptionChange, Webhook};
 use dfs_proto::sign_in::{Binding, ExternalAccount, IdentityId, Provider};
+use dfs_proto::volume::NewAttachment;
 use dfs_proto::{
     AccessKey, ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RedundanciesInUse,
     RingMember, StoredSettings, UserChange, UserInfo,
@@ -213,6 +214,17 @@ pub enum RootCommand {
     /// Removes a webhook and all subscriptions to it.
     RemoveWebhook(String),
     ChangeSubscriptions(Box<SubscriptionChange>),
+    /// Attaches a directory to a host, for this user and identity. Succeeds if it is attached just so.
+    AttachVolume {
+        user: String,
+        identity: Option<IdentityId>,
+        new: NewAttachment,
+    },
+    /// Removes the attachments of a directory to this host, or with `None` to all hosts.
+    DetachVolume {
+        dir: DfsPath,
+        host: Option<[u8; 32]>,
+    },
 }
 
 /// A change of a [`Disagreement`](dfs_proto::Disagreement).
@@ -303,6 +315,8 @@ pub enum RootOutput {
     Group(Gid),
     /// The access key that was added, now or earlier.
     AccessKey(Box<AccessKey>),
+    /// The uid of the attachment that was added, now or earlier.
+    Attachment(Uid),
 }
 
 /// The root group's reply to a command: an output or a rejection.

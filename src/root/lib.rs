@@ -62,6 +62,8 @@
 //! 12. A revoked identity gets no further certificate or key, and its keys are removed with it.
 //! 13. A user who is bound to a provider gets no credential that the provider has not confirmed. At least
 //!     one administrator is not bound to any.
+//! 14. The uid of an attachment is never reused. An attachment is removed with the identity that created it,
+//!     and with its user.
 
 mod accounts;
 mod apply;

@@ -74,3 +74,6 @@ pub(crate) const SUBSCRIPTIONS_MAX: usize = 1_000;
 
 /// Maximum number of subscriptions of one ordinary user, so that one user cannot take all.
 pub(crate) const USER_SUBSCRIPTIONS_MAX: usize = 100;
+
+/// Maximum number of attachments of volumes. With the longest paths they take 3 MB of the cluster view.
+pub(crate) const ATTACHMENTS_MAX: usize = 10_000;

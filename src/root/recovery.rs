@@ -134,5 +134,6 @@ impl RootBatch<'_> {
         let small = u32::try_from(small).unwrap_or(u32::MAX);
         cluster.next_uid.0 = cluster.next_uid.0.saturating_add(small);
         cluster.next_gid.0 = cluster.next_gid.0.saturating_add(small);
+        self.skip_attachment_uids(small);
     }
 }

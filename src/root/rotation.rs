@@ -1,6 +1,7 @@
 //! Pure: applies the root group's commands that rotate the CA (rule 10). Each names the CA and the
 //! step that it was decided for, so a late duplicate changes nothing.
 
+use crate::accounts::attachments::remove_attachments;
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::{CaChange, RootCommand, RootOutput, StoredStep};
 use crate::events::last_id;
@@ -107,7 +108,7 @@ impl RootBatch<'_> {
         }
         if compromise.is_some() {
             self.remove_all_tokens()?;
-            self.edit_all_access_keys(Vec::clear)?;
+            self.remove_all_keys_and_attachments()?;
         }
         state.rotation = Some(Rotation {
             older,
@@ -213,6 +214,7 @@ impl RootBatch<'_> {
         Ok(match command {
             RootCommand::AddToken { .. }
             | RootCommand::AddAccessKey { .. }
+            | RootCommand::AttachVolume { .. }
             | RootCommand::BindUser { .. }
             | RootCommand::SetProvider(_)
             | RootCommand::SetWebhook(_) => Err(rejection),
@@ -273,6 +275,16 @@ impl RootBatch<'_> {
             if !keys.is_empty() {
                 edit(&mut keys);
                 self.store_access_keys(user, keys);
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_all_keys_and_attachments(&mut self) -> Result<()> {
+        for mut user in read::users(self.view)? {
+            let has_changed = remove_attachments(&mut user.account, |_| true);
+            if has_changed || !user.account.access_keys().is_empty() {
+                self.store_access_keys(user, Vec::new());
             }
         }
         Ok(())

@@ -115,7 +115,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             "\nthis identity has an administrator's rights and contains the node's key; once the \
              cluster has a quorum, log in with a token from `dfs token create --user NAME --admin`"
         }
-        Subject::User { .. } => "",
+        Subject::User { .. } | Subject::Volume(_) => "",
     };
     cx.out.line(format_args!(
         "logged in as {user} to cluster {cluster}; identity saved to {}{}{node_note}",

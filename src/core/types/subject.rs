@@ -3,13 +3,13 @@
 
 use crate::error::{Error, Result};
 use crate::limits::USER_NAME_BYTES_MAX;
-use crate::values::NodeId;
+use crate::values::{NodeId, Uid};
 use std::fmt;
 
-/// The node or user that a certificate identifies.
+/// The node, user or volume that a certificate identifies.
 ///
-/// The text form is `node:17`, `user:NAME:GROUP` or `admin:NAME:GROUP`. Names consist of 1 to 32
-/// ASCII letters, digits, `_`, `.`, `-` and `@`, and start with a letter, a digit or `_`, which
+/// The text form is `node:17`, `volume:UID`, `user:NAME:GROUP` or `admin:NAME:GROUP`. Names consist
+/// of 1 to 32 ASCII letters, digits, `_`, `.`, `-` and `@`, and start with a letter, a digit or `_`, which
 /// makes the text unambiguous.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Subject {
@@ -21,21 +21,24 @@ pub enum Subject {
         /// Whether the user may run commands that change the cluster.
         admin: bool,
     },
+    /// The mount of a volume on one host. The uid is that of its attachment in the cluster view.
+    Volume(Uid),
 }
 
 /// The kind of subject that a certificate is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SubjectKind {
     Node,
+    /// A client: a user or a volume.
     User,
 }
 
 impl Subject {
-    /// Returns whether this is a node or a user.
+    /// Returns whether this is a node or a client.
     pub fn kind(&self) -> SubjectKind {
         match self {
             Subject::Node(_) => SubjectKind::Node,
-            Subject::User { .. } => SubjectKind::User,
+            Subject::User { .. } | Subject::Volume(_) => SubjectKind::User,
         }
     }
 
@@ -68,6 +71,11 @@ impl Subject {
             }
             return Ok(Subject::Node(NodeId(id)));
         }
+        if kind == "volume" {
+            let uid = rest.parse().map(Uid).ok();
+            let uid = uid.filter(|uid| uid.is_attachment() && uid.to_string() == rest);
+            return uid.map(Subject::Volume).ok_or_else(reject);
+        }
         let admin = match kind {
             "admin" => true,
             "user" => false,
@@ -87,6 +95,7 @@ impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Subject::Node(id) => write!(f, "node:{id}"),
+            Subject::Volume(uid) => write!(f, "volume:{uid}"),
             Subject::User { name, group, admin } => {
                 let kind = if *admin { "admin" } else { "user" };
                 write!(f, "{kind}:{name}:{group}")

@@ -286,7 +286,7 @@ impl Server {
         let permits = match admitted.peer {
             Peer::Node { .. } => return Ok(None),
             Peer::Anonymous => &self.joiners,
-            Peer::User { .. } => &self.budgets_for(admitted).connections,
+            Peer::User { .. } | Peer::Volume(_) => &self.budgets_for(admitted).connections,
         };
         let mut permit = Permit::new(permits.clone());
         if permit.try_acquire(1) {
@@ -302,7 +302,7 @@ impl Server {
                 account.is_some_and(|account| Arc::ptr_eq(own, account))
             }
             Some(_) if self.accounts.budgets.connections.is_exhausted() => other.account.is_some(),
-            _ => matches!(other.peer, Peer::User { .. }),
+            _ => matches!(other.peer, Peer::User { .. } | Peer::Volume(_)),
         };
         let evicted = self
             .open
@@ -324,7 +324,7 @@ impl Server {
         let mut permit = match admitted.peer {
             Peer::Anonymous => return None,
             Peer::Node { .. } => None,
-            Peer::User { .. } => Some(Permit::new(
+            Peer::User { .. } | Peer::Volume(_) => Some(Permit::new(
                 self.budgets_for(admitted).large_windows.clone(),
             )),
         };

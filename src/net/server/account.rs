@@ -89,11 +89,13 @@ impl Accounts {
 
     /// Returns the peer's account, or `None` if the peer is exempt from per-user limits.
     pub(crate) fn for_peer(&self, peer: &Peer) -> Option<Arc<Account>> {
-        let Peer::User {
-            name, admin: false, ..
-        } = peer
-        else {
-            return None;
+        let name = match peer {
+            Peer::User {
+                name, admin: false, ..
+            } => name,
+            // No user's name has its colon.
+            Peer::Volume(_) => &peer.to_string(),
+            Peer::User { .. } | Peer::Node { .. } | Peer::Anonymous => return None,
         };
         let options = &self.options;
         let mut known = self.by_name.lock();

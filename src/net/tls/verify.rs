@@ -132,7 +132,9 @@ impl ServerCertVerifier for ServerVerifier {
         )?;
         match verify_subject(end_entity, cluster)? {
             Subject::Node(_) => Ok(verified),
-            Subject::User { .. } => Err(CertificateError::NotValidForName.into()),
+            Subject::User { .. } | Subject::Volume(_) => {
+                Err(CertificateError::NotValidForName.into())
+            }
         }
     }
 

@@ -168,6 +168,7 @@ impl Auth {
             Subject::User { name, .. } => (self.cluster.view().cluster.accounts.user(name))
                 .is_some_and(|user| exclusion(user, id).is_some()),
             Subject::Node(_) => true,
+            Subject::Volume(_) => false,
         }
     }
 }

@@ -11,6 +11,7 @@
 //! - `rotation`, `step_progress`: replace the CA and the keys that depend on it.
 //! - `access_keys`, `key_index`: verify and create access keys.
 //! - `sessions`: temporary credentials; `sign_in`: users of OpenID Connect providers.
+//! - `volumes`: attaches volumes to hosts, and signs their certificates.
 //! - `admin_file`: keeps the first administrator's identity file current.
 //! - `audit`: the log of denials and administrative acts.
 //! - `local_login`: makes an administrator's identity from the data directory.
@@ -35,3 +36,4 @@ mod sign_in;
 mod step_progress;
 pub(crate) mod succession;
 pub(crate) mod unfinished_joins;
+mod volumes;

@@ -46,6 +46,9 @@ impl Auth {
         caller: &Caller,
         request: &[u8],
     ) -> Result<(Subject, IdentityId)> {
+        if caller.attachment.is_some() {
+            return Ok((Subject::Volume(caller.uid), IdentityId(caller.uid.0.into())));
+        }
         let admin = caller.admin && caller.short_lived_until.is_none();
         let subject = Subject::user(&caller.user, &caller.certificate_group, admin)?;
         let new = IdentityId::of_key(&request_key_hash(request)?);
@@ -92,6 +95,9 @@ impl Auth {
         device: &str,
         request: &[u8],
     ) -> Result<Vec<u8>> {
+        if let Subject::Volume(uid) = subject {
+            return self.sign_for_volume(*uid, Some(request)).await;
+        }
         let Subject::User { name, admin, .. } = subject else {
             return Err(Error::new(Code::Denied, format!("{subject} is not a user")));
         };

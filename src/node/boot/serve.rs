@@ -474,9 +474,9 @@ impl AdmissionCheck for DeferredService {
             // again.
             None => match peer {
                 Peer::Anonymous => Ok(()),
-                Peer::Node { .. } | Peer::User { .. } => Err(AdmissionError::Unavailable(
-                    "this node is starting".to_owned(),
-                )),
+                Peer::Node { .. } | Peer::User { .. } | Peer::Volume(_) => Err(
+                    AdmissionError::Unavailable("this node is starting".to_owned()),
+                ),
             },
         }
     }

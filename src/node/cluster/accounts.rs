@@ -5,12 +5,17 @@ use crate::caller::{Caller, Cancellation};
 use crate::cluster::component::Cluster;
 use crate::cluster::routing::RoutePage;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Extensions, GroupId};
+use dfs_core::types::{DfsPath, Extensions, Gid, GroupId, Subject, Uid};
 use dfs_net::{Account, AdmissionError, Peer};
 use dfs_proto::sign_in::{IdentityId, OBJECT_LOCK_GROUP, Provider, Providers};
-use dfs_proto::{Accounts, ClientRequest, HelloResponse, NodeAddress, NodeState, UserAccount};
+use dfs_proto::volume::{AttachedDir, Attachment};
+use dfs_proto::{
+    Accounts, ClientRequest, HelloResponse, NodeAddress, NodeState, RateLimits, UserAccount,
+};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+const DETACHED: &str = "the volume is no longer attached to this host";
 
 impl Cluster {
     /// Admits nodes, users and identities that are in force. A starting node admits no users until it
@@ -30,13 +35,21 @@ impl Cluster {
                 if let Some(why) = user.and_then(|user| exclusion(user, identity_of(peer))) {
                     return Err(AdmissionError::Denied(why));
                 }
-                if self.views.last_response().is_none() && !self.has_started_without_root() {
-                    let why = "this node is starting, and has not reached the root group yet";
-                    return Err(AdmissionError::Unavailable(why.into()));
-                }
-                Ok(())
+                self.admits_clients()
             }
+            Peer::Volume(uid) if view.attachments.has_ended(*uid) => {
+                Err(AdmissionError::Denied(DETACHED.into()))
+            }
+            Peer::Volume(_) => self.admits_clients(),
         }
+    }
+
+    fn admits_clients(&self) -> Result<(), AdmissionError> {
+        if self.views.last_response().is_none() && !self.has_started_without_root() {
+            let why = "this node is starting, and has not reached the root group yet";
+            return Err(AdmissionError::Unavailable(why.into()));
+        }
+        Ok(())
     }
 
     /// Returns whether this node has a view, and has asked its peers for a newer one.
@@ -92,6 +105,7 @@ impl Cluster {
             } => Some((name, group, admin)),
             // From `dfs login --data` on a node that cannot sign. A node can issue tokens anyway.
             Peer::Node { .. } => first_admin().map(|name| (name, name, &true)),
+            Peer::Volume(uid) => return Box::pin(self.identify_volume(*uid, account)).await,
             Peer::Anonymous => None,
         };
         let Some((name, group, admin)) = user else {
@@ -144,6 +158,7 @@ impl Cluster {
             account,
             limits: user.limits(),
             key: None,
+            attachment: None,
             session_policy: None,
             identity,
             short_lived_until,
@@ -151,6 +166,46 @@ impl Cluster {
             holder: None,
             issuer: None,
             is_in_lock_group: lock_group.is_some_and(|group| is_member(group.gid)),
+            context: Arc::default(),
+        })
+    }
+
+    /// Returns an attachment that is in force. Fetches a newer view if it may just have been created.
+    ///
+    /// # Errors
+    /// `denied` if it has ended; `unavailable` if it is not in the newest view that this node can get.
+    pub(crate) async fn attachment(&self, uid: Uid) -> Result<Arc<Attachment>> {
+        let mut index = self.view().attachments.clone();
+        if index.get(uid).is_none() && !index.has_ended(uid) {
+            Box::pin(self.catch_up_with_root()).await?;
+            index = self.view().attachments.clone();
+        }
+        match index.get(uid) {
+            Some(attachment) => Ok(attachment.clone()),
+            None if index.has_ended(uid) => Err(Error::new(Code::Denied, DETACHED)),
+            None => Err(Error::unavailable("this node does not know the volume yet")),
+        }
+    }
+
+    async fn identify_volume(&self, uid: Uid, account: Option<Arc<Account>>) -> Result<Caller> {
+        Ok(Caller {
+            user: Subject::Volume(uid).to_string(),
+            uid,
+            gid: Gid(0),
+            groups: Vec::new(),
+            admin: false,
+            certificate_group: String::new(),
+            account,
+            limits: RateLimits::default(),
+            key: None,
+            attachment: Some(self.attachment(uid).await?),
+            session_policy: None,
+            identity: None,
+            short_lived_until: None,
+            cancellation: Cancellation::default(),
+            holder: None,
+            issuer: None,
+            is_in_lock_group: false,
             context: Arc::default(),
         })
     }
@@ -219,24 +274,33 @@ impl Cluster {
     pub(crate) fn hello(
         &self,
         caller: &Caller,
-        page: RoutePage,
+        mut page: RoutePage,
         nodes: Vec<NodeAddress>,
     ) -> HelloResponse {
         let view = &self.view().cluster;
+        let mut extensions = Extensions::default();
+        if let Some(attachment) = &caller.attachment {
+            extensions.set(&AttachedDir(attachment.dir.clone()));
+            // The paths of other shards name other volumes.
+            let dir = &attachment.dir;
+            let is_related = |root: DfsPath| root.is_at_or_below(dir) || dir.is_at_or_below(&root);
+            page.routes
+                .retain(|route| DfsPath::of_prefix(&route.prefix).is_none_or(is_related));
+        }
         HelloResponse {
             cluster: self.local.cluster,
             node: self.local.id,
             incarnation: self.incarnation(),
-            user: (caller.uid, caller.user.clone()),
+            user: (caller.shown_uid(), caller.user.clone()),
             group: (caller.gid, view.accounts.group_name(caller.gid)),
-            admin: caller.admin,
+            admin: caller.is_admin_of_files(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             feature_level: self.feature_level(),
             routes: page.routes,
             are_routes_cut: page.is_cut,
             nodes,
             down: self.peers.down().into_iter().collect(),
-            extensions: Extensions::default(),
+            extensions,
         }
     }
 }

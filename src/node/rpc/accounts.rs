@@ -103,11 +103,11 @@ impl Node {
         let name_of = |gid: &Gid| view.cluster.accounts.group_name(*gid);
         CallerInfo {
             user: caller.user.clone(),
-            uid: caller.uid,
+            uid: caller.shown_uid(),
             group: name_of(&caller.gid),
             gid: caller.gid,
             groups: caller.groups.iter().map(name_of).collect(),
-            admin: caller.admin,
+            admin: caller.is_admin_of_files(),
             limits: caller.limits,
             key: (caller.key.as_ref()).map(|key| KeyInfo::new(&caller.user, key)),
             identity: caller.identity,

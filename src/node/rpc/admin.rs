@@ -211,6 +211,15 @@ impl Node {
                 self.change_and_say(RootCommand::RemoveWebhook(name), done)
                     .await
             }
+            AdminRequest::AttachVolume(new) => {
+                let issued = Box::pin(self.auth.attach_volume(caller, new)).await;
+                issued.map(AdminResponse::Attached)
+            }
+            AdminRequest::DetachVolume { dir, host } => {
+                let done = format!("detached {dir}");
+                self.change_and_say(RootCommand::DetachVolume { dir, host }, done)
+                    .await
+            }
             AdminRequest::RateLimits => self.list_rate_limits().await,
             AdminRequest::AddGroup { name, gid } => self.add_group(name, gid).await,
             AdminRequest::RemoveGroup(gid) => {

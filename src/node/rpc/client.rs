@@ -11,7 +11,7 @@ use crate::rpc::{exchange, peer};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel};
 use dfs_net::{ALPN_JOIN, ALPN_NODE, Incoming, Peer, Service};
-use dfs_proto::{ClientRequest, ClientResponse, RequestHeader, StatTag};
+use dfs_proto::{Accounts, ClientRequest, ClientResponse, RequestHeader, StatTag};
 use dfs_shard::read::AccessQuery;
 use futures::future::{BoxFuture, TryFutureExt};
 use std::net::SocketAddr;
@@ -195,6 +195,13 @@ impl Node {
             }
             ClientRequest::Documents { path } => {
                 Box::pin(self.meta.documents(caller, path, level)).await
+            }
+            // The uids in a volume stand for no account.
+            ClientRequest::Accounts if caller.attachment.is_some() => {
+                Ok(ClientResponse::Accounts(Accounts {
+                    users: Vec::new(),
+                    groups: Vec::new(),
+                }))
             }
             ClientRequest::Accounts => Ok(ClientResponse::Accounts(self.cluster.accounts())),
             ClientRequest::Versions { path } => {

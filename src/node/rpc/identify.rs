@@ -20,6 +20,26 @@ pub(super) fn may_act_for_keys(peer: &Peer) -> bool {
     matches!(peer, Peer::Node { .. })
 }
 
+/// A volume always acts for a local user, so that no entry gets the uid of its attachment. The uids of
+/// pods stand for no account.
+fn role_of_volume(role: RequestedRole) -> Result<Role> {
+    let (uid, gid) = match role {
+        RequestedRole::User => (ADMIN_UID, Gid(0)),
+        RequestedRole::SharedMount { uid, gid } if !uid.is_attachment() => (uid, gid),
+        RequestedRole::SharedMount { .. } | RequestedRole::Anonymous | RequestedRole::Lifecycle => {
+            return Err(Error::new(Code::Denied, "a volume cannot act in this role"));
+        }
+    };
+    let user = User {
+        uid,
+        gid,
+        groups: Vec::new(),
+        admin: uid == ADMIN_UID,
+    };
+    let name = String::new();
+    Ok(Role::SharedMount(Box::new(LocalUser { user, name })))
+}
+
 impl Node {
     /// Returns the caller for whom a node has sent a request, or else the peer's user.
     ///
@@ -45,6 +65,7 @@ impl Node {
             None => self.cluster.identify(peer, account).await?,
         };
         let role = match *role {
+            _ if caller.attachment.is_some() => role_of_volume(*role)?,
             RequestedRole::User if is_node && caller.key.is_none() => Role::Node,
             RequestedRole::User => Role::User,
             RequestedRole::Anonymous => Role::Anonymous,
@@ -112,6 +133,7 @@ impl Node {
             account: self.cluster.endpoint().and_then(|it| it.account(&peer)),
             limits: RateLimits::default(),
             key: None,
+            attachment: None,
             session_policy: None,
             identity: None,
             short_lived_until: None,

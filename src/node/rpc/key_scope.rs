@@ -2,11 +2,12 @@
 //! actions, like all other access.
 
 use crate::caller::Caller;
+use crate::rpc::volume_scope;
 use dfs_core::error::{AccessReason, Code, Error, Reason, Result};
 use dfs_core::types::KeyAction;
 use dfs_proto::{ClientRequest, KeyAccess, KeyScope, RequestHeader};
 
-/// Checks that the caller's key, if there is one, may send a request.
+/// Checks that the caller's key or attachment, if there is one, may send a request.
 ///
 /// # Errors
 /// `denied`, also if the header names a key that the sender may not act for.
@@ -16,6 +17,9 @@ pub(super) fn ensure_in_scope(
     header: &RequestHeader,
     request: &ClientRequest,
 ) -> Result<()> {
+    if let Some(attachment) = &caller.attachment {
+        volume_scope::ensure_allowed(attachment, request)?;
+    }
     let scope = match (&caller.key, &header.key) {
         (Some(key), _) => &key.scope,
         (None, None) => return Ok(()),

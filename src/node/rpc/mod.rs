@@ -8,6 +8,7 @@
 //! - `admin`: the administrative requests of clients.
 //! - `control`: those about node names, dry runs, drains and the cluster's settings.
 //! - `accounts`: those about users, groups, tokens and keys; `key_scope`: the limits of a key.
+//! - `volume_scope`: what the mount of a volume may send.
 //! - `disks`: those that add and drain the disks of a node.
 //! - `doctor`: the measurements for `dfs doctor`.
 //! - `labels`: adds the names of nodes to the messages for operators.
@@ -37,3 +38,4 @@ mod notifications;
 mod peer;
 mod space;
 mod span;
+mod volume_scope;

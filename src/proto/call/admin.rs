@@ -22,6 +22,7 @@ use crate::notification::{Webhook, WebhookInfo};
 use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use crate::sign_in::{Binding, IdentityId, IdentityInfo, NewSession, Provider, SessionCredentials};
+use crate::volume::{NewAttachment, VolumeCertificate};
 use bytes::Bytes;
 use dfs_core::types::{
     CaGeneration, DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, Redundancy, SecretKey, Uid,
@@ -89,6 +90,9 @@ calls! {
     RateLimits -> Vec<(Uid, accounts::RateLimits)> { RateLimits(limits) => limits }
     AddGroup { name: String, gid: Option<Gid> } -> Gid { GroupAdded(gid) => gid }
     RemoveGroup(gid: Gid) -> String { Done(text) => text }
+
+    AttachVolume(new: NewAttachment) -> VolumeCertificate { Attached(issued) => issued }
+    DetachVolume { dir: DfsPath, host: Option<[u8; 32]> } -> String { Done(text) => text }
 }
 
 calls! {

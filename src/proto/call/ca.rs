@@ -5,7 +5,7 @@ use crate::call::table::{PeerCall, calls};
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::sign_in::IdentityId;
 use bytes::Bytes;
-use dfs_core::types::CaGeneration;
+use dfs_core::types::{CaGeneration, Uid};
 
 calls! {
     impl PeerCall;
@@ -18,4 +18,5 @@ calls! {
     StoreCaStep { view: u64, kek: Option<[u8; 32]>, certificate: Option<Bytes> }
         -> Option<Bytes> { Stored(request) => request }
     CipherOfCa(generation: CaGeneration) -> [u8; 32] { Cipher(key) => key }
+    CertifyVolume(uid: Uid) -> Reissued { Reissued(issued) => issued }
 }

@@ -274,6 +274,9 @@ fn of_admin(request: &AdminRequest) -> RequestFacts<'static> {
         }
         // A webhook would go on receiving names after the key has been removed.
         R::SetWebhook(_) | R::RemoveWebhook(_) => admin_change(Never("change webhooks")),
+        R::AttachVolume(_) | R::DetachVolume { .. } => {
+            admin_change(Never("attach or detach volumes"))
+        }
         R::Ca(CaRequest::Rotate | CaRequest::RotateCompromised { .. } | CaRequest::Finish) => {
             admin_change(Never("rotate the CA"))
         }

@@ -1,6 +1,7 @@
 //! Pure: applies the root group's commands about identities (rule 12). Only revocations are in the cluster
 //! view: a certificate is valid without a record, because a node can sign one without a quorum.
 
+use crate::accounts::attachments::remove_attachments;
 use crate::accounts::keys::without;
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
@@ -87,6 +88,7 @@ impl RootBatch<'_> {
         let kept_ms = (account.binding()).map_or(LOCAL_REVOCATION_MS, |_| BOUND_REVOCATION_MS);
         revoked.push((id, WallTime(now.0.saturating_add(kept_ms))));
         account.extensions.set(&RevokedIdentities(revoked));
+        remove_attachments(account, |it| it.identity == Some(id));
         self.remove_unspent_tokens(account)?;
         self.put(key_of(name, id), None);
         let keys = without(account.access_keys(), |key| key.identity == Some(id));

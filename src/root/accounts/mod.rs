@@ -6,7 +6,9 @@
 //! - `keys`: access keys
 //! - `identities`: the logins of users, and their revocation
 //! - `providers`: OpenID Connect providers
+//! - `attachments`: the volumes that hosts may use
 
+pub(crate) mod attachments;
 mod bindings;
 pub(crate) mod identities;
 mod keys;

@@ -1,6 +1,7 @@
 //! Pure: applies the root group's commands about users and their groups (rule 8). A user's record
 //! is never deleted, which is what keeps a name or a uid from being used twice.
 
+use crate::accounts::attachments::remove_attachments;
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
 use crate::limits::{SUPPLEMENTARY_GROUPS_MAX, USER_GROUPS_MAX, USERS_MAX};
@@ -108,6 +109,7 @@ impl RootBatch<'_> {
         if !user.account.revoked {
             self.forget_identities(name)?;
             user.account.revoked = true;
+            remove_attachments(&mut user.account, |_| true);
             (user.account.extensions).set_or_remove(&AccessKeys::default());
             self.put_and_bump_view(user_key(name), encoded(&user));
         }
@@ -367,7 +369,7 @@ impl AccountEditor<'_, '_> {
     }
 
     fn ensure_free(&self, uid: Uid) -> Result<()> {
-        if [UID_NONE, Uid::ANONYMOUS, Uid::LIFECYCLE].contains(&uid) {
+        if [UID_NONE, Uid::ANONYMOUS, Uid::LIFECYCLE].contains(&uid) || uid.is_attachment() {
             return Err(Error::usage(format!("uid {uid} is reserved")).hint("use another uid"));
         }
         let Some(owner) = self.users.iter().find(|user| user.account.uid == uid) else {

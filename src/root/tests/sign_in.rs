@@ -42,6 +42,39 @@ fn put_identity(id: u64) -> RootCommand {
 }
 
 #[test]
+fn an_attachment_keeps_its_uid_until_it_ends_and_that_uid_is_never_reused() {
+    let mut records = Records::bootstrapped();
+    let dir = dfs_core::types::DfsPath::parse("/v").unwrap();
+    let attach = |id, is_read_only| RootCommand::AttachVolume {
+        user: "admin".into(),
+        identity: Some(IdentityId(id)),
+        new: dfs_proto::volume::NewAttachment {
+            dir: dir.clone(),
+            host: [1; 32],
+            is_read_only,
+        },
+    };
+    let first = records.apply_now(attach(1, false)).unwrap();
+    assert_eq!(records.apply_now(attach(2, false)).unwrap(), first);
+    assert_eq!(code(&mut records, attach(1, true)), Err(Code::Exists));
+    let revoke = RootCommand::RevokeIdentity {
+        user: "admin".into(),
+        id: IdentityId(1),
+        now: WallTime(2),
+    };
+    assert_eq!(code(&mut records, revoke), Ok(()));
+    assert_eq!(code(&mut records, attach(1, false)), Err(Code::Denied));
+    let second = records.apply_now(attach(2, false)).unwrap();
+    let detach = RootCommand::DetachVolume {
+        dir: dir.clone(),
+        host: None,
+    };
+    assert_eq!(code(&mut records, detach), Ok(()));
+    let third = records.apply_now(attach(2, false)).unwrap();
+    assert!(first != second && second != third && first != third);
+}
+
+#[test]
 fn a_renewal_that_commits_after_a_revocation_does_not_bring_the_identity_back() {
     let mut records = Records::bootstrapped();
     let revoke = RootCommand::RevokeIdentity {

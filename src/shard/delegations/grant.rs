@@ -280,7 +280,12 @@ fn granted(
         file_ids: row.file_ids,
         time: row.granted,
         incarnation: batch.header().incarnation,
-        uid: user.uid,
+        // An attachment owns no entries: its mount acts as root.
+        uid: if user.uid.is_attachment() {
+            Uid(0)
+        } else {
+            user.uid
+        },
         gid: user.gid,
         is_admin: user.admin,
         has_admin_dirs: below.admin_dirs > 0,

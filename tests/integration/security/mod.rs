@@ -10,3 +10,4 @@ mod permissions;
 mod read_access;
 mod tickets;
 mod users;
+mod volumes;

@@ -436,6 +436,15 @@ fn account_requests() -> Vec<AdminRequest> {
             token: None,
         })),
         A::RemoveWebhook(name()),
+        A::AttachVolume(dfs_proto::volume::NewAttachment {
+            dir: path("/t"),
+            host: [1; 32],
+            is_read_only: false,
+        }),
+        A::DetachVolume {
+            dir: path("/t"),
+            host: None,
+        },
     ]
 }
 

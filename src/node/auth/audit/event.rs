@@ -42,6 +42,7 @@ impl Actor {
         let (user, admin) = match peer {
             Peer::User { name, admin, .. } => (Some(name.clone()), *admin),
             Peer::Node { id, .. } => (Some(format!("node {id}")), true),
+            Peer::Volume(_) => (Some(peer.to_string()), false),
             Peer::Anonymous => (None, false),
         };
         Actor {
@@ -94,6 +95,8 @@ pub(crate) struct Payer {
 impl Payer {
     pub(crate) fn of(caller: &Caller) -> Payer {
         let (uid, is_admin) = match &caller.context.role {
+            // A volume chooses its uids, and must not use up the share of others.
+            _ if caller.attachment.is_some() => (caller.uid, false),
             Role::SharedMount(local) => (local.user.uid, local.user.admin),
             // The rules are a user's, also if a node runs them.
             Role::Lifecycle => (caller.uid, false),

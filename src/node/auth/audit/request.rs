@@ -6,6 +6,7 @@ use crate::auth::audit::event::Action;
 use crate::auth::audit::{permissions, versioning};
 use dfs_core::types::{DfsPath, Policy, QuotaChange, VersionId};
 use dfs_identity::access_key_id;
+use dfs_identity::host_key_text;
 use dfs_proto::AdminStep;
 use dfs_proto::ca::CaRequest;
 use dfs_proto::space::SpaceRequest;
@@ -430,6 +431,15 @@ fn administration(request: &AdminRequest) -> Action {
             json!({"webhook": it.name, "origin": it.origin()}),
         ),
         R::RemoveWebhook(name) => act("webhook rm", json!({"webhook": name})),
+        R::AttachVolume(new) => {
+            let args = json!({"host": host_key_text(&new.host), "read_only": new.is_read_only});
+            act("volume attach", args).at(&new.dir)
+        }
+        R::DetachVolume { dir, host } => act(
+            "volume detach",
+            json!({"host": host.as_ref().map(host_key_text)}),
+        )
+        .at(dir),
         R::Tokens => named("token ls"),
         R::Ring => named("ring show"),
         R::LocateFragments(path) => named("ring locate").at(path),

@@ -133,6 +133,9 @@ impl Auth {
                 };
                 CaPeerResponse::Stored(self.store_ca_step(call).await?)
             }
+            CaPeerRequest::CertifyVolume(uid) => {
+                CaPeerResponse::Reissued(self.certify_volume_as_leader(uid).await?)
+            }
             CaPeerRequest::CipherOfCa(ca) => {
                 CaPeerResponse::Cipher(*self.derive_access_key_cipher(ca)?.key())
             }

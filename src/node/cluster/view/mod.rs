@@ -3,6 +3,7 @@
 //! responses and from the root group's records.
 //!
 //! - `acting_set`: maps chunks to nodes.
+//! - `attachments`: finds the attachments of volumes.
 //! - `durable`: waits until the view is saved.
 //! - `epochs`: builds the rings.
 //! - `liveness`: distributes the online and offline nodes as deltas.
@@ -10,6 +11,7 @@
 //! - `reports`: the locations that nodes report while the root group is unreachable.
 
 mod acting_set;
+mod attachments;
 mod durable;
 pub(crate) mod epochs;
 mod file;
@@ -26,6 +28,7 @@ use crate::cluster::topology::tolerance::Tolerance;
 use crate::cluster::view::epochs::rings;
 use crate::cluster::view::file::encode_with_checksum;
 use crate::cluster::view::locations::LocationCache;
+use attachments::AttachmentIndex;
 use bytes::Bytes;
 use dfs_core::config::cluster::{Setting, Values};
 use dfs_core::error::Result;
@@ -82,6 +85,8 @@ pub struct ClusterState {
     pub settings: Arc<Values>,
     /// The audited paths in `cluster`.
     pub audited: Arc<AuditedPaths>,
+    /// The attachments in `cluster`.
+    pub attachments: Arc<AttachmentIndex>,
     /// Nodes with a heartbeat in the last few seconds, according to the root leader.
     pub online: BTreeSet<NodeId>,
     /// Nodes that have been unresponsive for longer than the offline timeout.
@@ -181,6 +186,7 @@ impl ViewCache {
             tolerance: Tolerance::with_setting(&view.nodes, &domains, most),
             settings,
             audited: Arc::new(view.extensions.get().unwrap_or_default()),
+            attachments: Arc::new(AttachmentIndex::of(&view)),
             domains,
             rings: rings(&view, None)?,
             cluster: Arc::new(view),
@@ -273,6 +279,7 @@ impl ViewCache {
             tolerance: current.tolerance,
             settings: current.settings.clone(),
             audited: current.audited.clone(),
+            attachments: current.attachments.clone(),
             online: online.into_iter().collect(),
             offline: offline.into_iter().collect(),
             groups,
@@ -300,6 +307,7 @@ impl ViewCache {
         };
         let domains = Arc::new(Domains::of(&new.nodes));
         let settings = settings(&new);
+        let attachments = Arc::new(AttachmentIndex::of(&new));
         let audited = Arc::new(new.extensions.get().unwrap_or_default());
         let most = settings.get(Setting::MaxFailures);
         let tolerance = Tolerance::with_setting(&new.nodes, &domains, most);
@@ -313,6 +321,7 @@ impl ViewCache {
                 tolerance,
                 settings,
                 audited,
+                attachments,
                 online: current.online.clone(),
                 offline: current.offline.clone(),
                 groups: current.groups.clone(),

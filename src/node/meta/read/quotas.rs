@@ -27,7 +27,10 @@ impl Meta {
         let user = caller.principal();
         let access = caller.reads([&path], Depth::Entry);
         let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).quotas(&path);
-        let dirs = self.read_committed(&shard, level, access, read).await?;
+        let mut dirs = self.read_committed(&shard, level, access, read).await?;
+        if let Some(volume) = &caller.attachment {
+            dirs.retain(|dir| dir.path.is_at_or_below(&volume.dir));
+        }
         Ok(self.cluster.describe_quotas(shard.id, dirs).await)
     }
 
@@ -55,6 +58,9 @@ impl Meta {
         caller: &Caller,
         user: Option<String>,
     ) -> Result<Vec<QuotaInfo>> {
+        if caller.attachment.is_some() {
+            return Ok(Vec::new());
+        }
         let mut caller = caller.clone();
         caller.admin &= (caller.key.as_ref()).is_none_or(|key| key.scope.prefix.is_root());
         let name = user.or_else(|| (!caller.admin).then(|| caller.user.clone()));
