@@ -8,6 +8,7 @@ use super::snapshots::is_in_snapshots;
 use super::state::Inodes;
 use crate::kernel::Caller;
 use dfs_client::types::{DfsPath, FileId, Name, ReadLevel};
+use dfs_client::volume::AttachedDir;
 use dfs_client::{Code, Error, Located, Reason, Result, lacks_permission};
 use std::time::Duration;
 use tokio::sync::{RwLockReadGuard, RwLockWriteGuard};
@@ -125,11 +126,15 @@ impl Inodes {
     /// `OpenFileLost` if the path is outside the mounted directory.
     pub(super) async fn attach(&self, id: FileId, path: &DfsPath) -> Result<Option<Attached<'_>>> {
         let ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
-        let mut paths = Vec::from_iter(ancestors.filter(|above| !above.is_root()));
+        // A volume may not look above its directory, and the table needs no ids from there.
+        let volume = self.client.who_am_i().extensions.get::<AttachedDir>();
+        let hidden = volume.map_or(0, |AttachedDir(dir)| dir.depth().saturating_sub(1));
+        let mut paths = Vec::from_iter(ancestors.filter(|above| above.depth() > hidden));
         paths.reverse();
         let infos = self.client.fs().stat_many(&paths, ReadLevel::Linearizable);
         let infos = Box::pin(infos).await?.into_iter();
-        let ids: Result<Vec<FileId>> = infos.map(|info| Ok(info?.id())).collect();
+        let above = std::iter::repeat_n(Ok(FileId::ROOT), hidden);
+        let ids: Result<Vec<FileId>> = above.chain(infos.map(|info| Ok(info?.id()))).collect();
         match ids {
             Ok(ids) if ids.last() == Some(&id) => {
                 let until = self.start() + MAX_AGE;
