@@ -5,7 +5,7 @@ use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::watch;
 use crate::webhook;
-use crate::{accounts, admin, attrs, backup, bucket, fs, lock, mount, snapshot, tools};
+use crate::{accounts, admin, attrs, backup, bucket, csi, fs, lock, mount, snapshot, tools};
 use clap::{CommandFactory, Parser, Subcommand};
 
 const EXAMPLES: &str = "\
@@ -50,6 +50,7 @@ pub enum Verb {
     Get(fs::transfer::get::Args),
     Sync(fs::transfer::sync::Args),
     Mount(mount::verb::Args),
+    Csi(csi::Args),
     Cat(fs::transfer::cat::Args),
     Rm(fs::namespace::rm::Args),
     Rmdir(fs::namespace::rmdir::Args),
@@ -198,6 +199,7 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Op(args) => fs::namespace::op::run(args, cx).await,
         Verb::Serve(args) => admin::serve::run(args, cx).await,
         Verb::Mount(args) => mount::verb::run(args, cx).await,
+        Verb::Csi(args) => csi::run(args, cx).await,
         Verb::Completions(args) => tools::completions::run(&args, Cli::command()),
         Verb::Man(args) => tools::man::run(&args, Cli::command()),
         Verb::Help(args) => tools::help::run(&args, Cli::command()),

@@ -11,6 +11,7 @@
 //! - `lock/`: the verbs for locks, and the supervision of a command that runs under one.
 //! - `mount/`: the verb that mounts a directory, also as a daemon and for `/etc/fstab`.
 //! - `snapshot/`: the verbs for snapshots and their schedules.
+//! - `csi`: the verb that runs the plugins for Kubernetes.
 //! - `watch`: the verb that follows changes.
 //! - `help/`: the help text and the manual pages, built from the clap definition.
 //! - `support/`: what verbs share at run time: the context, transfers, tree walks, signals.
@@ -26,6 +27,7 @@ mod attrs;
 mod backup;
 mod bucket;
 mod cli;
+mod csi;
 mod fs;
 mod help;
 mod lock;

@@ -10,7 +10,7 @@ use crate::support::context::Context;
 use crate::support::runtime::logging::{Log, init_logging};
 use crate::support::runtime::shutdown::{claim_exit, flush_and_exit, signal_watchdog};
 use crate::support::runtime::signals::stop_signal;
-use crate::{admin, backup, lock, mount, snapshot, tools};
+use crate::{admin, backup, csi, lock, mount, snapshot, tools};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use dfs_client::remove_part_files;
@@ -48,7 +48,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> u8 {
                     workers = settings.workers;
                     Log::Node(settings.log_format.unwrap_or_default())
                 }
-                Verb::Mount(_) => Log::Mount,
+                Verb::Mount(_) | Verb::Csi(_) => Log::Mount,
                 _ => Log::Client,
             };
             let json = cli.globals.json || log == Log::Node(LogFormat::Json);
@@ -131,6 +131,8 @@ fn start(cli: Cli, log: Log, workers: Option<u32>) -> Outcome {
             Verb::Demo(args) => admin::demo::run(args, &cx).await,
             // The mount commits its open files after a signal.
             Verb::Mount(args) => mount::verb::run(args, &cx).await,
+            // A signal is the regular end of a plugin.
+            Verb::Csi(args) => csi::run(args, &cx).await,
             // The benchmark handles signals itself, because it must remove its files first.
             Verb::Bench(args) => admin::bench::run(args, &cx).await,
             // It leaves the queue after a signal, or passes the signal on to its COMMAND.

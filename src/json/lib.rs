@@ -54,7 +54,7 @@ pub use change::{Applied, ChangedJson, OpResultJson, OpStatusJson, OutputJson, P
 pub use cluster::cluster_event::{ClusterEventJson, ClusterEventsJson};
 pub use cluster::key::{CallerJson, KeyJson, KeysJson, LinkJson};
 pub use cluster::ready::{
-    DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson,
+    CsiReadyJson, DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson,
 };
 pub use cluster::space::quota::{
     OwnerUsageJson, QuotaChangeJson, QuotasJson, parse_bytes_limit, parse_entries_limit,

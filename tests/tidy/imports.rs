@@ -13,7 +13,7 @@ const LAYERS: &[&[&str]] = &[
     &["raft", "shard", "root", "web"],
     &["client", "node"],
     &["json", "gateway-server", "backup"],
-    &["gateway-s3", "gateway-http", "gateway-fuse"],
+    &["gateway-s3", "gateway-http", "gateway-fuse", "gateway-csi"],
     &["import", "loadgen", "scale", "sim", "fuzzing", "webhook"],
     &["cmd"],
 ];

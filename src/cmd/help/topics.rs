@@ -20,7 +20,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         &["versions", "restore", "undelete", "retention"],
     ),
     ("Data protection", &["snapshot", "backup", "mirror"]),
-    ("Sharing", &["lock", "unlock", "watch"]),
+    ("Sharing", &["lock", "unlock", "watch", "csi"]),
     (
         "Cluster",
         &[

@@ -18,6 +18,13 @@ pub struct NodeReadyJson {
     pub s3: Option<SocketAddr>,
 }
 
+/// The ready line of `dfs csi`.
+#[derive(Serialize)]
+pub struct CsiReadyJson<'a> {
+    pub ready: bool,
+    pub endpoint: &'a str,
+}
+
 /// The ready line of `dfs mount`.
 #[derive(Serialize)]
 pub struct MountReadyJson<'a> {

@@ -1,0 +1,16 @@
+//! The controller service. It keeps no state: all that it knows is in the cluster.
+//!
+//! - `service`: dispatches the calls.
+//! - `create`: creates volumes, also as copies; `volumes`: the other calls about volumes; `snapshots`.
+//! - `state`: what those share; `layout`: ids and names; `request`: parameters, sizes and pages.
+
+mod create;
+mod layout;
+mod request;
+mod service;
+mod snapshots;
+mod state;
+mod volumes;
+
+pub use layout::Layout;
+pub use state::Controller;
