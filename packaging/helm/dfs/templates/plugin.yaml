@@ -45,13 +45,14 @@ spec:
             - {name: socket, mountPath: /csi}
             # The paths in kubelet's calls, and the state directory, must be the same as on the host.
             - {name: kubelet, mountPath: {{ $values.kubeletDir | quote }}, mountPropagation: Bidirectional}
-        {{- include "dfs.sidecar" (list . "registrar" (print "--kubelet-registration-path=" $dir "/csi.sock")) | nindent 8 }}
+        {{- include "dfs.sidecar" (list . "registrar" (print "--kubelet-registration-path=" $dir "/run/csi.sock")) | nindent 8 }}
             - {name: registration, mountPath: /registration}
         {{- $endpoint := print "--http-endpoint=127.0.0.1:" $values.healthPort }}
         {{- include "dfs.sidecar" (list . "livenessProbe" $endpoint "--probe-timeout=8s") | nindent 8 }}
       volumes:
+        # Beside the state directory, so that the sidecars cannot read the host's key.
         - name: socket
-          hostPath: {path: {{ $dir | quote }}, type: DirectoryOrCreate}
+          hostPath: {path: {{ print $dir "/run" | quote }}, type: DirectoryOrCreate}
         - name: kubelet
           hostPath: {path: {{ $values.kubeletDir | quote }}, type: Directory}
         - name: registration
