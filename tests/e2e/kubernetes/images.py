@@ -37,11 +37,15 @@ def _build(host, context, name, instructions):
     _load(host, name)
 
 
+def build_dfs(host, binary, name):
+    host.run(REPOSITORY / "scripts/container.sh", "--binary", binary, "--tag", name)
+    _load(host, name)
+
+
 def build_all(host, binary):
     provide("need", "buildah", "buildah")
     provide("need_static_busybox")
-    host.run(REPOSITORY / "scripts/container.sh", "--binary", binary, "--tag", DFS)
-    _load(host, DFS)
+    build_dfs(host, binary, DFS)
 
     context = host.dir / "image"
     for name in ["bin", "www"]:

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import shutil
 import signal
 
 import pytest
@@ -101,9 +102,16 @@ def directory_of(kube, claim):
 
 
 def mount_pids(kube):
-    """Returns the processes that run the plugin's copy of dfs."""
-    state = f"/var/lib/kubelet/plugins/{DRIVER}/state/"
-    return {pid for pid, args in kube.host.processes().items() if args and args[0].startswith(state)}
+    return {pid for pid, args in kube.host.processes().items() if args[1:2] == ["mount"]}
+
+
+def assert_goes_on(writer, reader):
+    """Checks that a pod that runs `WRITE` still writes, and has lost nothing."""
+    counts = lambda: reader.run("cat", f"/volume/{writer.name}.log", status=None).stdout.split()
+    before = len(counts())
+    until(lambda: len(counts()) > before + 2, f"{writer.name} writes")
+    written = counts()
+    assert written and written == [str(count + 1) for count in range(len(written))]
 
 
 def assert_never_starts(kube, pod, reason):
@@ -116,15 +124,9 @@ def test_two_users_share_a_volume_through_a_nodes_death_and_a_restart_of_the_plu
     ann, bob = (new_pod(kube, claim, uid, WRITE) for uid in [1000, 2000])
     ann.wait_until_ready(), bob.wait_until_ready()
 
-    def counts(reader, writer):
-        return reader.run("cat", f"/volume/{writer.name}.log", status=None).stdout.split()
-
     def assert_both_go_on():
-        for reader, writer in [(ann, bob), (bob, ann)]:
-            before = len(counts(reader, writer))
-            until(lambda: len(counts(reader, writer)) > before + 2, f"{writer.name} writes")
-            written = counts(reader, writer)
-            assert written == [str(count + 1) for count in range(len(written))]
+        assert_goes_on(ann, reader=bob)
+        assert_goes_on(bob, reader=ann)
 
     assert_both_go_on()
     assert bob.run("stat", "-c", "%u:%g", f"/volume/{ann.name}.log").stdout == "1000:1000\n"
@@ -163,6 +165,19 @@ def test_killed_mount_is_repaired_for_new_containers(kube):
     is_readable = lambda: restarted.run("cat", "/volume/file", status=None).stdout == "kept\n"
     until(lambda: restarted.restarts() > 0 and is_readable(), "the next container reads", POD_SECONDS)
     assert new_pod(kube, claim).wait_until_ready().run("cat", "/volume/file").stdout == "kept\n"
+
+
+def test_upgraded_plugin_takes_over_a_mount_with_an_open_file(kube, release, tmp_path):
+    binary, image = shutil.copy(os.environ["DFS"], tmp_path / "dfs"), "localhost/dfs:next"
+    with open(binary, "ab") as file:
+        file.write(b"another version")
+    images.build_dfs(kube.host, binary, image)
+    writer = new_pod(kube, new_claim(kube), script=WRITE).wait_until_ready()
+    assert_goes_on(writer, reader=writer)
+    old = mount_pids(kube)
+    kube.kubectl("set", "image", f"--namespace={release.namespace}", "daemonset/dfs-plugin", f"dfs={image}")
+    until(lambda: (pids := mount_pids(kube)) and not pids & old, "a new process has the mount", POD_SECONDS)
+    assert_goes_on(writer, reader=writer)
 
 
 def test_read_only_many_is_read_only(kube, release):
