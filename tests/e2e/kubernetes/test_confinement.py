@@ -9,7 +9,7 @@ from .volumes import Staged
 
 
 def as_volume(cluster, node):
-    """Returns a function that runs dfs with the identity of the only staged volume, and returns its status."""
+    """Returns a function that runs dfs as the only staged volume, and returns its exit status."""
     (identity,) = node.state_dir.glob("volumes/*/identity.dfs")
     return lambda *args: cluster.dfs("--identity", identity, *args, status=None).returncode
 

@@ -1,5 +1,7 @@
 """The controller plugin, called directly."""
 
+import grpc
+
 from .csi import capability, code_of
 
 MIB = 1 << 20
@@ -69,3 +71,21 @@ def test_snapshots_are_restored_and_keep_their_volume(cluster, controller):
         controller.DeleteSnapshot(snapshot_id=snapshot.snapshot_id)
     for each in (volume, restored, clone):
         controller.DeleteVolume(volume_id=each)
+
+
+def test_an_authority_that_is_a_path_is_rejected_at_once(controller):
+    options = [("grpc.default_authority", "csi%2Fcsi.sock")]
+    with grpc.insecure_channel(f"unix://{controller.socket}", options) as channel:
+        assert code_of(channel.unary_unary("/csi.v1.Identity/Probe"), b"", timeout=30) == "INTERNAL"
+    assert controller.Probe().ready.value
+
+
+def test_a_call_outlives_its_client_and_excludes_others(new_cluster, new_plugin):
+    cluster = new_cluster(nodes=1)
+    controller = new_plugin("controller", "--timeout", "5s", cluster=cluster)
+    cluster.nodes[0].kill()
+    assert code_of(create, controller, seconds=1) == "DEADLINE_EXCEEDED"
+    assert code_of(create, controller) == "ABORTED"
+    assert code_of(create, controller, "other") == "UNAVAILABLE"
+    cluster.nodes[0].start()
+    assert create(controller).capacity_bytes == MIB
