@@ -11,6 +11,7 @@ use crate::messages::node::{Condition, Publish, Stage, Stats, Usage, VolumeAt};
 use crate::status::{Reply, cannot, required, signed, status_of};
 use dfs_client::Identity;
 use dfs_client::types::DfsPath;
+use dfs_client::volume::VolumeCertificate;
 use rustix::fs::StatVfs;
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -41,24 +42,19 @@ impl Node {
                 "`{id:.128}` is not the id of a volume"
             )));
         }
-        let PublishContext {
-            issued,
-            is_read_only,
-        } = PublishContext::parse(&request.publish_context)?;
-        access.is_read_only |= is_read_only;
-        let identity = self
-            .key
-            .identity(&issued.certificate, &issued.ca, issued.addresses);
-        let identity = identity.map_err(|error| {
-            Status::invalid_argument(format!("{id} is not attached to this host: {error}"))
-        })?;
+        let context = PublishContext::parse(&request.publish_context)?;
+        access.is_read_only |= context.is_read_only;
+        let identity = self.identity_of(id, context.issued)?;
         let _claim = self.claims.claim_within(id, CLAIM_WAIT)?;
         let files = self.files(id);
         let table = MountTable::own()?;
         if table.stack(&staging).next().is_some_and(|it| !it.is_of(id)) {
             return Err(occupied(&staging));
         }
-        let old = files.load()?.filter(|old| is_in_use(&table, old));
+        let old = files.load()?;
+        // An unstage may have given up on a process that is still committing.
+        let is_stopping = old.as_ref().is_some_and(|old| old.is_stopping);
+        let old = old.filter(|old| is_in_use(&table, old));
         if old
             .as_ref()
             .is_some_and(|old| old.staging != staging || old.access != access)
@@ -76,7 +72,7 @@ impl Node {
             targets: BTreeMap::new(),
             program: String::new(),
             pid: None,
-            is_stopping: false,
+            is_stopping,
             first_ca,
         });
         create_dir(&files.dir)?;
@@ -93,6 +89,15 @@ impl Node {
             self.forget(&files, &volume)?;
         }
         mounted.map(|_| Empty {})
+    }
+
+    fn identity_of(&self, id: &str, issued: VolumeCertificate) -> Reply<Identity> {
+        let identity = self
+            .key
+            .identity(&issued.certificate, &issued.ca, issued.addresses);
+        identity.map_err(|error| {
+            Status::invalid_argument(format!("{id} is not attached to this host: {error}"))
+        })
     }
 
     pub(super) fn unstage(&self, request: VolumeAt) -> Reply<Empty> {

@@ -103,24 +103,19 @@ pub(super) fn ask_to_stop(files: &VolumeFiles) {
     }
 }
 
-/// Waits until a volume has no process.
-///
-/// # Errors
-/// UNAVAILABLE if it is still committing.
-pub(super) fn wait_for_end(files: &VolumeFiles, volume: &Volume) -> Reply<()> {
+/// Waits for a change of a volume's process. Returns false if that takes too long.
+pub(super) fn wait_until(condition: impl Fn() -> bool) -> bool {
     for _ in 0..STOP_POLLS_MAX {
-        if find(files, volume).is_none() {
-            return Ok(());
+        if condition() {
+            return true;
         }
         std::thread::sleep(STOP_POLL_INTERVAL);
     }
-    Err(Status::unavailable(format!(
-        "{}: its mount is still committing files",
-        volume.id
-    )))
+    false
 }
 
-fn search(log: &Path) -> impl Iterator<Item = i32> {
+/// Returns the processes that have this log.
+pub(super) fn search(log: &Path) -> impl Iterator<Item = i32> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(move |pid| writes_to(*pid, log))

@@ -121,26 +121,38 @@ impl Node {
         let files = self.files(&volume.id);
         volume.is_stopping = false;
         files.save(volume)?;
+        let former = process::find(&files, volume);
         self.program.mount(&files, volume, is_takeover)?;
         volume.program.clone_from(&self.program.hash);
-        volume.pid = None;
-        volume.pid = process::find(&files, volume);
+        // After a takeover, the former process may not have ended yet.
+        volume.pid = process::search(&files.log).find(|pid| Some(*pid) != former);
         files.save(volume)
     }
 
     /// Ends the process of a volume after its last commits, and frees the staging path.
     pub(super) fn stop(&self, volume: &mut Volume) -> Reply<()> {
         let files = self.files(&volume.id);
-        // A process that has got the request unmounts at once.
-        let is_mounted = MountTable::own()?
-            .volume_at(&volume.staging, &volume.id)
-            .is_some();
-        if is_mounted || !volume.is_stopping {
+        let is_mounted = |volume: &Volume| {
+            let table = MountTable::own();
+            table.is_ok_and(|it| it.volume_at(&volume.staging, &volume.id).is_some())
+        };
+        let has_ended = |volume: &Volume| process::find(&files, volume).is_none();
+        // A process that has got a SIGTERM unmounts at once, and a second would make it give up its
+        // commits. The first may have come from the host, so a process without a mount gets time.
+        if !volume.is_stopping {
+            process::wait_until(|| is_mounted(volume) || has_ended(volume));
+        }
+        if is_mounted(volume) || !volume.is_stopping {
             volume.is_stopping = true;
             files.save(volume)?;
             process::ask_to_stop(&files);
         }
-        process::wait_for_end(&files, volume)?;
+        if !process::wait_until(|| has_ended(volume)) {
+            return Err(Status::unavailable(format!(
+                "{}: its mount is still committing files",
+                volume.id
+            )));
+        }
         binds::detach_all(&volume.staging, &volume.id)
     }
 }
