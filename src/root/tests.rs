@@ -22,6 +22,7 @@ use dfs_core::types::{
     ClusterId, DfsPath, Epoch, Extensions, Gid, GroupId, Inode, NodeId, ReplicaId, ShardTime, Uid,
     WallTime,
 };
+use dfs_proto::volume::NextAttachment;
 use dfs_proto::{Incarnation, NewUser, NodeInfo, NodeState, UserInfo};
 use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
@@ -670,6 +671,9 @@ fn a_root_group_without_survivors_is_rebuilt_from_a_cached_view() {
     cached.recovery = found.recovery.clone();
     cached.incarnation.0 = 1;
     cached.nodes[0].state = NodeState::Removed;
+    let next = NextAttachment::of(&found.extensions);
+    assert!(next > NextAttachment::of(&cached.extensions));
+    cached.extensions.set(&NextAttachment(next));
     assert_eq!(found, cached);
 }
 

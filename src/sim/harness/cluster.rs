@@ -165,7 +165,7 @@ impl SimCluster {
             .ok()?;
         match info.subject {
             Subject::Node(node) => Some(node),
-            Subject::User { .. } => None,
+            Subject::User { .. } | Subject::Volume(_) => None,
         }
     }
 
