@@ -19,7 +19,7 @@ const EXAMPLES: &str = "\
 dfs csi controller --endpoint unix:///csi/csi.sock
 
 # Mount the volumes of one host
-dfs csi node --endpoint unix:///csi/csi.sock --state-dir /var/lib/dfs-csi --node-name worker-1";
+dfs csi node --endpoint unix:///csi.sock --state-dir /srv/csi --node-name w1";
 
 const CONTROLLER_EXAMPLES: &str = "\
 # Also offer the existing directories at and below /datasets
@@ -27,7 +27,7 @@ dfs csi controller --endpoint unix:///csi/csi.sock --static /datasets";
 
 const NODE_EXAMPLES: &str = "\
 # In a privileged pod with hostPID
-dfs csi node --endpoint unix:///csi/csi.sock --state-dir /var/lib/dfs-csi --node-name w1 --on-host";
+dfs csi node --on-host --endpoint unix:///s --state-dir /csi --node-name w1";
 
 /// Give Kubernetes pods volumes, as a CSI driver
 ///
@@ -80,7 +80,7 @@ enum Verb {
 struct Common {
     /// Socket to listen on, as unix:///PATH
     #[arg(long, value_name = "URL", value_parser = parse_endpoint)]
-    endpoint: PathBuf,
+    endpoint: String,
     /// Name of the driver in Kubernetes
     #[arg(long, value_name = "NAME", default_value = "csi.dfs.io")]
     driver_name: String,
@@ -93,7 +93,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         () = stop.clone() => return Ok(()),
         prepared = prepare(args.verb, cx) => prepared?,
     };
-    let endpoint = &format!("{SCHEME}{}", common.endpoint.display());
+    let endpoint = &format!("{SCHEME}{}", common.endpoint);
     cx.show(
         &CsiReadyJson {
             ready: true,
@@ -121,7 +121,7 @@ async fn prepare(verb: Verb, cx: &Context) -> Outcome<(Common, Server, Arc<dyn P
                 statics: statics.collect::<Result<_>>()?,
             };
             let controller = Controller::new(cx.connect().await?, layout)?;
-            let server = Server::bind(&common.endpoint).await?;
+            let server = Server::bind(common.endpoint.as_ref()).await?;
             Ok((common, server, Arc::new(controller)))
         }
         Verb::Node {
@@ -131,7 +131,7 @@ async fn prepare(verb: Verb, cx: &Context) -> Outcome<(Common, Server, Arc<dyn P
             on_host,
         } => {
             // This comes first, so that a second plugin leaves the state alone.
-            let server = Server::bind(&common.endpoint).await?;
+            let server = Server::bind(common.endpoint.as_ref()).await?;
             let options = NodeOptions {
                 state_dir,
                 name: node_name,
@@ -144,10 +144,11 @@ async fn prepare(verb: Verb, cx: &Context) -> Outcome<(Common, Server, Arc<dyn P
     }
 }
 
-fn parse_endpoint(text: &str) -> Result<PathBuf> {
+/// Returns the path of the socket.
+fn parse_endpoint(text: &str) -> Result<String> {
     let path = text
         .strip_prefix(SCHEME)
         .filter(|path| path.starts_with('/'));
-    path.map(PathBuf::from)
+    path.map(str::to_owned)
         .ok_or_else(|| Error::usage("not a Unix socket").hint("write unix:///PATH"))
 }
