@@ -14,7 +14,7 @@ use std::path::Path;
 
 /// The format of everything in a data directory and on its chunk disks, as recorded in `DIR/node`.
 /// Raise it whenever a stored encoding changes. `scripts/release.sh` copies it into the installers.
-const DIR_FORMAT: i64 = 12;
+const DIR_FORMAT: i64 = 13;
 
 const META: &str = "node";
 const CREDENTIALS: &str = "node.dfs";

@@ -30,7 +30,7 @@ pub struct FeatureLevel {
 
 impl FeatureLevel {
     /// The oldest release whose nodes, clients and data this build accepts.
-    pub const OLDEST: Self = Self::new(0, 40);
+    pub const OLDEST: Self = Self::new(0, 41);
 
     const fn new(major: u32, minor: u32) -> Self {
         FeatureLevel { major, minor }

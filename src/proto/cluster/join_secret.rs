@@ -1,4 +1,4 @@
-//! The messages of a node that has a join secret instead of a token, accepted only on `dfs-join/11`.
+//! The messages of a node that has a join secret instead of a token, accepted only on `dfs-join/12`.
 //! docs/design/security/join-secret.md describes the protocol.
 
 use crate::cluster::join::{JoinKind, JoinRequest, Joined, REQUEST_BYTES_MAX};
