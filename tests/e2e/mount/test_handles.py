@@ -152,6 +152,18 @@ def test_a_handle_outlasts_the_name_by_which_a_linked_file_was_found(new_mount, 
     assert content(mount, handle) == "mine"
 
 
+def test_the_handle_of_a_copy_never_names_its_undeleted_source(new_mount, cluster, remote):
+    cluster.dfs("policy", "set", remote, "--versioning", "enabled")
+    mount = new_mount("--export")
+    source = handle_of(write(mount.path / "f", "source"))
+    (mount.path / "f").rename(mount.path / "g")
+    until(lambda: handle_of(mount.path / "g") != source, "the copy has its own handle")
+    copy = handle_of(write(mount.path / "g", "copy"))
+    cluster.dfs("undelete", f"{remote}/f")
+    mount.restart()
+    assert (content(mount, source), content(mount, copy)) == ("source", "copy")
+
+
 def test_a_damaged_index_costs_only_a_scan(new_mount):
     mount = new_mount("--export")
     handle = handle_of(write(mount.path / "f", "mine"))

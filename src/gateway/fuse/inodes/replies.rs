@@ -92,7 +92,7 @@ impl Inodes {
     }
 
     /// Makes the kernel look these names up again.
-    pub(super) fn expire_in_kernel(&self, places: impl IntoIterator<Item = Place>) {
+    pub fn expire_in_kernel(&self, places: impl IntoIterator<Item = Place>) {
         for (dir, name) in places {
             (self.notifier).expire_entry(self.inode_of(dir), &name);
         }

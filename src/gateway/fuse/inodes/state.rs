@@ -321,10 +321,14 @@ impl Inodes {
         });
     }
 
-    /// Records that a copy has taken the place of a file. The kernel keeps its inode for it.
+    /// Records that a copy has taken the place of a file. The kernel keeps its inode for it. On an export,
+    /// only open files do: a handle with the source's id would name the source once that is undeleted.
     pub fn copied(&self, source: FileId, copy: FileId) {
         self.locked(|state, now| {
             state.table.transfer(source, copy);
+            if self.export.is_some() {
+                state.table.use_own_id(copy);
+            }
             state.cache.change(source, None, now);
         });
     }

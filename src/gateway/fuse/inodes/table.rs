@@ -108,6 +108,15 @@ impl Table {
         self.next_alias += 1;
     }
 
+    /// Makes lookups of a file return its own id, unless that is the node id of its copy.
+    pub fn use_own_id(&mut self, file: FileId) {
+        if !self.aliases.contains_key(&file.0)
+            && let Some(alias) = self.current.remove(&file)
+        {
+            self.drop_unused_alias(alias);
+        }
+    }
+
     /// Gives the place and all node ids of a file to its copy.
     pub fn transfer(&mut self, source: FileId, copy: FileId) {
         let Some(mut inode) = self.inodes.remove(&source) else {

@@ -248,6 +248,10 @@ impl Namespace {
         }
         let other = self.displaced_by_rename(to, replace, to.is_linked);
         inodes.renamed(from.place(), copy, to.place(), other, false, None);
+        if self.is_exported() {
+            // The kernel moves the source's inode to this name.
+            inodes.expire_in_kernel([(to.dir, to.name.clone())]);
+        }
         Ok(moved)
     }
 
