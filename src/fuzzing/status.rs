@@ -93,7 +93,7 @@ pub(crate) fn peer_requests() -> Vec<PeerRequest> {
     let join = dfs_proto::join_secret::Request {
         id: 5,
         proof: [6; 32],
-        enrollment: Some(dfs_proto::join_secret::Enrollment {
+        purpose: dfs_proto::join_secret::Purpose::Enroll(dfs_proto::join_secret::Enrollment {
             request: vec![1, 2],
             kind: dfs_proto::JoinKind::User {
                 device: "laptop".into(),

@@ -1,16 +1,18 @@
-//! `dfs login`: gets a client identity for a token, through a provider or from a data directory, and saves it.
+//! `dfs login`: gets a client identity for a token or a join secret, through a provider or from a data directory, and saves it.
 
 use crate::accounts::device_flow;
 use crate::args::paths;
 use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
 use crate::support::home;
-use crate::support::secret::TokenFlags;
+use crate::support::secret::{TokenFlags, read_secret};
 use dfs_client::{Client, ClientTls, ConnectOptions, PendingChange};
 use dfs_core::config::address;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Subject};
-use dfs_identity::{Identity, IdentityDestination, JoinToken, KeyRequest, default_identity_path};
+use dfs_identity::{
+    Identity, IdentityDestination, JoinSecret, JoinToken, KeyRequest, default_identity_path,
+};
 use dfs_json::admin::LoginJson;
 use dfs_proto::JoinKind;
 use std::path::PathBuf;
@@ -30,7 +32,10 @@ dfs login --sso https://dfs.example.com:7441
 dfs login 10.1.0.1:7440 --token \"$TOKEN\" --identity staging.dfs
 
 # Become the administrator on the machine of a node, without a quorum
-dfs login --data /var/lib/dfs";
+dfs login --data /var/lib/dfs
+
+# Become an administrator with the join secret of the nodes
+dfs login 10.0.0.1:7440 --secret-file join-secret --user ops";
 
 /// Log in with a token, a company account or a node's data directory
 ///
@@ -62,6 +67,13 @@ pub struct Args {
     /// The provider, if the cluster has several
     #[arg(long, value_name = "NAME", requires = "sso")]
     provider: Option<String>,
+    /// Log in as an administrator with the join secret in this file; `-` is standard input
+    #[arg(long, value_name = "FILE", requires = "user", value_parser = paths::local())]
+    #[arg(conflicts_with_all = ["token", "token_file", "data", "sso"])]
+    secret_file: Option<PathBuf>,
+    /// The name of that administrator, who is created if necessary
+    #[arg(long, value_name = "NAME", requires = "secret_file")]
+    user: Option<String>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -69,11 +81,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         // Before the destination is prepared, because it may be in that directory.
         dfs_identity::ensure_dir_format(dir)?;
     }
-    let token = match (&args.data, &args.sso) {
-        (Some(_), _) | (_, Some(_)) => None,
-        (None, None) => Some(JoinToken::parse(
-            &args.token.read(cx).await?.ok_or_else(no_token)?,
-        )?),
+    let token = if args.data.is_some() || args.sso.is_some() {
+        None
+    } else {
+        Some(token_of(&args, cx).await?)
     };
     let path: PathBuf = match &cx.config.client.identity {
         Some(path) => path.clone(),
@@ -134,6 +145,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         });
     }
     Ok(())
+}
+
+async fn token_of(args: &Args, cx: &Context) -> Result<JoinToken> {
+    let (Some(file), Some(user)) = (&args.secret_file, &args.user) else {
+        return JoinToken::parse(&args.token.read(cx).await?.ok_or_else(no_token)?);
+    };
+    let secret = JoinSecret::parse(&read_secret(cx, file).await?)?;
+    dfs_node::token_for_secret(&cx.env, &args.nodes, &secret, user, cx.timeout()).await
 }
 
 fn no_token() -> Error {

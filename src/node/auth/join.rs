@@ -11,13 +11,13 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{Extensions, FeatureLevel, NodeId, Subject};
-use dfs_identity::{join_secret_hash, request_key_hash};
+use dfs_identity::{JoinToken, join_secret_hash, request_key_hash};
 use dfs_net::{Peer, Stream};
 use dfs_proto::join_secret::{Enrollment, JoinFrame};
 use dfs_proto::sign_in::IdentityId;
 use dfs_proto::{
     AdminResponse, Incarnation, JoinKind, JoinRequest, JoinResponse, Joined, NewUser, NodeInfo,
-    NodeState, call,
+    NodeState, TokenRole, call,
 };
 use dfs_root::{Role, RootCommand, RootOutput};
 use serde_json::json;
@@ -69,6 +69,28 @@ impl Auth {
             RootOutput::User(user) => Ok(AdminResponse::UserAdded(user)),
             _ => Err(Error::failed("unexpected reply to adding a user")),
         }
+    }
+
+    /// Creates a single-use token.
+    ///
+    /// # Errors
+    /// `usage` for a bad name; `denied` for the user of a provider; the root group's rejection.
+    pub(crate) async fn create_token(&self, role: TokenRole, ttl_ms: u64) -> Result<JoinToken> {
+        if let TokenRole::User { name, .. } = &role
+            && (self.cluster.active_user(name)).is_ok_and(|user| user.binding().is_some())
+        {
+            let why = format!("{name} signs in through a provider, and can use no token");
+            return Err(Error::new(Code::Denied, why).hint("use `dfs login --sso`"));
+        }
+        let token = JoinToken::create(&*self.env.rng, self.env.rng.u64(), &self.ca_for_tokens());
+        let command = RootCommand::AddToken {
+            id: token.id(),
+            secret: token.secret_hash(),
+            role: role_of(role)?,
+            ttl_ms,
+        };
+        self.cluster.root_command(command).await?;
+        Ok(token)
     }
 
     /// Records that a token was redeemed or rejected.
@@ -249,10 +271,10 @@ fn ensure_version_supported(version: &str, nodes: &[NodeInfo]) -> Result<()> {
 ///
 /// # Errors
 /// `usage` if a name is not allowed in a certificate.
-pub(crate) fn role_of(role: dfs_proto::TokenRole) -> Result<Role> {
+fn role_of(role: TokenRole) -> Result<Role> {
     match role {
-        dfs_proto::TokenRole::Node => Ok(Role::Node),
-        dfs_proto::TokenRole::User { name, group, admin } => {
+        TokenRole::Node => Ok(Role::Node),
+        TokenRole::User { name, group, admin } => {
             Subject::user(&name, group.as_ref().unwrap_or(&name), admin)?;
             Ok(Role::User { name, group, admin })
         }

@@ -1,6 +1,8 @@
 //! The cluster's side of joining with a join secret. Any node accepts a request. Only the root
 //! leader checks and makes proofs, so a revocation takes effect everywhere at once.
 
+use crate::auth::audit::event::{Action, Actor, Event};
+use crate::auth::audit::request::token_id;
 use crate::auth::component::Auth;
 use crate::auth::succession::NodeRemoval;
 use crate::peers::reply_frame;
@@ -9,12 +11,16 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::GroupId;
 use dfs_identity::{JoinSecret, Prover};
-use dfs_net::Stream;
-use dfs_proto::join_secret::{Answer, Request, Response};
-use dfs_proto::{AdminResponse, JoinResponse, ProofKey, call};
+use dfs_net::{Peer, Stream};
+use dfs_proto::join_secret::{Answer, Purpose, Request, Response};
+use dfs_proto::{AdminResponse, JoinResponse, ProofKey, TokenRole, call};
 use dfs_root::{Role, RootCommand};
+use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
+
+/// The lifetime of a token that a join secret gets. Its client redeems it at once.
+const LOGIN_TOKEN_MS: u64 = 60_000;
 
 impl Auth {
     /// Registers a join secret.
@@ -43,17 +49,25 @@ impl Auth {
         remote: SocketAddr,
         stream: &mut Stream,
     ) -> Result<()> {
-        let id = request.id;
+        let Request { id, purpose, .. } = request.clone();
         let forwarded = self.forward_secret_request(request, stream.channel_binding()?, removal);
         let response = forwarded
             .await
             .unwrap_or_else(|error| Response::Failed(self.cluster.peers().error_for_caller(error)));
-        match response.clone() {
-            Response::Failed(error) => self.audit_join(remote, id, &JoinResponse::Failed(error)),
-            Response::Proved(_, Answer::Joined(joined)) => {
+        match (response.clone(), purpose) {
+            (Response::Failed(error), _) => {
+                self.audit_join(remote, id, &JoinResponse::Failed(error));
+            }
+            (Response::Proved(_, Answer::Joined(joined)), _) => {
                 self.audit_join(remote, id, &JoinResponse::Joined(joined));
             }
-            Response::Proved(..) => {}
+            (Response::Proved(..), Purpose::AdminToken(user)) => {
+                let args = json!({"user": user, "admin": true, "secret_id": token_id(id)});
+                let actor = Actor::new(&Peer::Anonymous, Some(remote));
+                let event = Event::new(actor, Action::act("token create", args), None);
+                self.audit().record(&event);
+            }
+            (Response::Proved(..), _) => {}
         }
         let too_long = |error| codec::encode(&Response::Failed(error));
         reply_frame(stream, codec::encode(&response), too_long).await
@@ -97,17 +111,23 @@ impl Auth {
                 "correct it, or register a new one with `dfs token create --secret-file FILE`";
             return Ok(Response::Failed(Error::new(Code::Denied, why).hint(hint)));
         };
-        let answer = match request.enrollment {
-            None => Answer::Member,
-            Some(joiner) => match self
-                .admit_joiner(request.id, secret.key(), joiner, removal)
-                .await
-            {
-                Ok(joined) => Answer::Joined(joined),
-                Err(error) => return Ok(Response::Failed(error)),
-            },
+        let answer = match request.purpose {
+            Purpose::State => Ok(Answer::Member),
+            Purpose::Enroll(joiner) => {
+                let admitted = self.admit_joiner(request.id, secret.key(), joiner, removal);
+                admitted.await.map(Answer::Joined)
+            }
+            Purpose::AdminToken(name) => {
+                let role = TokenRole::User {
+                    name,
+                    group: None,
+                    admin: true,
+                };
+                let created = self.create_token(role, LOGIN_TOKEN_MS).await;
+                created.map(|token| Answer::Token(token.to_string()))
+            }
         };
         let proof = secret.prove(Prover::Server, &binding);
-        Ok(Response::Proved(proof, answer))
+        Ok(answer.map_or_else(Response::Failed, |it| Response::Proved(proof, it)))
     }
 }

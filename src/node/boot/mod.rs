@@ -19,7 +19,7 @@ pub(crate) mod clone_check;
 mod components;
 pub(crate) mod config;
 pub(crate) mod data_dir;
-mod discovery;
+pub(crate) mod discovery;
 mod first_start;
 pub(crate) mod handle;
 mod join;

@@ -2,7 +2,6 @@
 //! garbage collection. Called by the client request handler; rejects callers that are not
 //! administrators.
 
-use crate::auth::join::role_of;
 use crate::caller::Caller;
 use crate::cluster::view::ClusterState;
 use crate::meta::maintenance::sweep::purge_deletions;
@@ -12,10 +11,9 @@ use crate::placement::decommission::{Decommission, weight_changed_message};
 use crate::repair::gc::incomplete_gc;
 use crate::replica::group::RootGroup;
 use crate::storage::GroupView;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Error, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, NodeId, ReadLevel};
-use dfs_identity::JoinToken;
 use dfs_proto::ca::CaRequest;
 use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{
@@ -252,21 +250,8 @@ impl Node {
     ) -> Result<AdminResponse> {
         if let TokenRole::User { name, .. } = &role {
             self.auth.ensure_may_enroll(caller, name).await?;
-            if (self.cluster.active_user(name)).is_ok_and(|user| user.binding().is_some()) {
-                let why = format!("{name} signs in through a provider, and can use no token");
-                return Err(Error::new(Code::Denied, why).hint("use `dfs login --sso`"));
-            }
         }
-        let role = role_of(role)?;
-        let ca = self.auth.ca_for_tokens();
-        let token = JoinToken::create(&*self.env.rng, self.env.rng.u64(), &ca);
-        let command = RootCommand::AddToken {
-            id: token.id(),
-            secret: token.secret_hash(),
-            role,
-            ttl_ms,
-        };
-        self.cluster.root_command(command).await?;
+        let token = self.auth.create_token(role, ttl_ms).await?;
         let reported = self.cluster.advertised_nodes().into_iter();
         // One of them outlasts the failures that the cluster tolerates.
         let count = COPIES.max(self.cluster.view().tolerance.copies());

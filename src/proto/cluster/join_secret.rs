@@ -1,4 +1,4 @@
-//! The messages of a node that has a join secret instead of a token, accepted only on `dfs-join/12`.
+//! The messages of a peer that has a join secret instead of a token, accepted only on `dfs-join/12`.
 //! docs/design/security/join-secret.md describes the protocol.
 
 use crate::cluster::join::{JoinKind, JoinRequest, Joined, REQUEST_BYTES_MAX};
@@ -14,15 +14,25 @@ pub enum JoinFrame {
     Secret(Request),
 }
 
-/// Asks whether the receiver is in a cluster, or asks to join that cluster.
+/// Proves a join secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     /// The id of the join secret.
     pub id: u64,
     /// The client's proof of it on this connection.
     pub proof: [u8; 32],
-    /// `None`: only report the state.
-    pub enrollment: Option<Enrollment>,
+    pub purpose: Purpose,
+}
+
+/// What a [`Request`] asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// Whether the receiver is in a cluster.
+    State,
+    /// Admission to that cluster.
+    Enroll(Enrollment),
+    /// A token with which this user logs in as an administrator.
+    AdminToken(String),
 }
 
 /// What a joiner asks a certificate for.
@@ -60,6 +70,8 @@ pub enum Answer {
     Member,
     /// Its cluster has admitted the client.
     Joined(Joined),
+    /// The text of the token that the client has asked for.
+    Token(String),
 }
 
 /// In the `NodeInfo` of a node that a join secret has admitted, until its first start: the hash of
@@ -82,7 +94,7 @@ mod tests {
         let request = Request {
             id: 5,
             proof: [6; 32],
-            enrollment: Some(Enrollment {
+            purpose: Purpose::Enroll(Enrollment {
                 request: vec![1, 2],
                 kind: JoinKind::User {
                     device: "laptop".into(),

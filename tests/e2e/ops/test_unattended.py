@@ -116,6 +116,27 @@ def test_bootstrap_variables_apply_once_despite_a_crash(site):
     assert error_of(site.s3().list_buckets)[0] == 403
 
 
+def test_the_join_secret_logs_an_administrator_in_once_there_is_a_cluster(site):
+    founder, second = plan_peers(site, 2)
+    identity = ["--identity", site.dir / "robot.dfs"]
+
+    def login(secret, *args, **options):
+        command = ["login", second.listen, "--secret-file", "-", "--user", "robot", *identity, *args]
+        return site.dfs(*command, input=secret.encode(), **options)
+
+    start_waiting(second, "looking for a cluster")
+    assert b"in no cluster yet" in login(SECRET, "--timeout", "3s", status=6).stderr
+    start_all(founder, second)
+    login(SECRET[::-1] + "x", status=5)
+    login(SECRET)
+    caller = site.json(*identity, "whoami")
+    assert (caller["user"], caller["admin"]) == ("robot", True)
+    until(lambda: any("secret_id" in node.log() for node in site.nodes), "the login is audited")
+    [token] = [it for it in site.json("token", "ls") if it["kind"] == "secret"]
+    site.dfs("token", "rm", token["id"])
+    login(SECRET, status=5)
+
+
 def test_bad_variables_are_rejected_before_anything_is_written(site):
     for env, reason in [
         ({"DFS_JOIN_SECRET": SECRET[1:]}, "fewer than 32 characters"),

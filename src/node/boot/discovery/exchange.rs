@@ -4,7 +4,7 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_identity::{JoinSecret, Prover};
 use dfs_net::{ALPN_JOIN, ClientTls, Endpoint, Incoming, Service, Stream};
-use dfs_proto::join_secret::{Answer, Enrollment, JoinFrame, Request, Response};
+use dfs_proto::join_secret::{Answer, JoinFrame, Purpose, Request, Response};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(super) async fn ask(
     endpoint: &Endpoint,
     address: &str,
     secret: &JoinSecret,
-    enrollment: Option<Enrollment>,
+    purpose: Purpose,
 ) -> Result<Answer> {
     let exchange = async {
         let to = endpoint.resolve(address).await?;
@@ -36,7 +36,7 @@ pub(super) async fn ask(
         let request = Request {
             id: secret.id(),
             proof: secret.prove(Prover::Client, &binding),
-            enrollment,
+            purpose,
         };
         stream
             .send_frame(&codec::encode(&JoinFrame::Secret(request)))
@@ -162,7 +162,13 @@ mod tests {
         let honest = listen(&env, responder);
         let client = listen(&env, Attacker(None));
         let answer_of = async |server: Endpoint| {
-            ask(&client, &server.local_addr().to_string(), &secret, None).await
+            ask(
+                &client,
+                &server.local_addr().to_string(),
+                &secret,
+                Purpose::State,
+            )
+            .await
         };
         assert_eq!(answer_of(honest.clone()).await, Ok(Answer::Joining));
         let reflected = answer_of(listen(&env, Attacker(None))).await;

@@ -3,6 +3,7 @@
 //! time limit, because the nodes start in any order. See docs/design/security/join-secret.md.
 
 mod exchange;
+pub(crate) mod login;
 mod rule;
 
 use crate::auth::dial_back;
@@ -15,7 +16,7 @@ use dfs_env::Env;
 use dfs_identity::{JoinSecret, KeyRequest};
 use dfs_net::{Endpoint, ListenSocket};
 use dfs_proto::Joined;
-use dfs_proto::join_secret::{Answer, Enrollment};
+use dfs_proto::join_secret::{Answer, Enrollment, Purpose};
 use exchange::{Responder, ask};
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
@@ -165,7 +166,7 @@ impl<'a> Discovery<'a> {
                     kind: describe_joiner(self.env, self.settings, listen, disks, self.pin).await,
                 };
                 let secret = &self.responder.secret;
-                match ask(&self.dialing, &address, secret, Some(enrollment)).await {
+                match ask(&self.dialing, &address, secret, Purpose::Enroll(enrollment)).await {
                     Ok(Answer::Joined(joined)) => {
                         let credentials = key.into_credentials(
                             &joined.certificate,
@@ -208,7 +209,7 @@ impl<'a> Discovery<'a> {
                 if own == Some(&address) {
                     return (address, Ok(responder.state.lock().clone()));
                 }
-                let answer = ask(dialing, &address, &responder.secret, None).await;
+                let answer = ask(dialing, &address, &responder.secret, Purpose::State).await;
                 (address, answer)
             });
         }
