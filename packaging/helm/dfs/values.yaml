@@ -10,11 +10,15 @@ imagePullSecrets: []
 # The name of the CSI driver. Each release in a Kubernetes cluster needs its own.
 driverName: csi.dfs.io
 
+# The Secret that has a join secret of the dfs cluster, at least 32 random characters, under the key
+# `join-secret`. The controller logs in with it, and the nodes of this chart form their cluster with it.
+joinSecret: dfs-join-secret
+
 # The controller plugin creates volumes, and issues the certificates with which hosts mount them.
 controller:
-  # The Secret that has an administrator's identity under the key `identity.dfs`.
-  identitySecret: dfs-identity
-  # Addresses of dfs nodes. Empty: the nodes of this chart, or else the addresses in the identity.
+  # The dfs administrator as whom it logs in. Removing that user detaches all volumes.
+  user: kubernetes
+  # Addresses of some dfs nodes. Empty: the nodes of this chart.
   cluster: []
   # The dfs directory in which volumes are created.
   root: /volumes
@@ -57,8 +61,6 @@ nodes:
   enabled: false
   # Drain and remove a node in dfs before you lower this.
   replicas: 3
-  # The Secret that has at least 32 random characters under the key `join-secret`.
-  joinSecret: dfs-join-secret
   # Each node takes a host of its own, and uses its address. `false` is only for a trial with fewer hosts:
   # dfs then takes each pod for a host, and a node's address changes with its pod.
   hostNetwork: true

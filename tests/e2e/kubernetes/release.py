@@ -72,13 +72,7 @@ class Release:
     def create_secret(self, name, source):
         self.kube.kubectl("create", "secret", "generic", name, source, f"--namespace={self.namespace}")
 
-    def create_identity(self):
-        """Gives the controller its identity, and waits until the driver runs."""
-        node, identity = self.nodes[0], self.kube.host.dir / f"{self.namespace}.dfs"
-        token = node.run("dfs", "token", "create", "--quiet", "--user", "kubernetes", "--admin").stdout
-        login = ["login", node.get()["status"]["podIP"], "--token-file", "-", "--identity", identity]
-        self.kube.host.run(os.environ["DFS"], *login, input=token)
-        self.create_secret("dfs-identity", f"--from-file=identity.dfs={identity}")
+    def wait_for_driver(self):
         self.pod("controller").wait_until_ready()
         self.pod("plugin").wait_until_ready()
 

@@ -9,10 +9,10 @@ from .kube import CHART, provide_helm
 
 pytestmark = pytest.mark.slow
 
-IMAGE = {"image": "registry.test/dfs:1"}
+REQUIRED = {"image": "registry.test/dfs:1", "controller": {"cluster": ["10.0.0.1"]}}
 VALUES = {
     "driver": {},
-    "nodes": {"nodes": {"enabled": True}},
+    "nodes": {"controller": {}, "nodes": {"enabled": True}},
     "one-node": {"nodes": {"enabled": True, "replicas": 1}, "storageClass": {"enabled": False}},
     "everything": {
         "imagePullSecrets": ["registry"],
@@ -46,7 +46,7 @@ VALUES = {
 
 def helm(*args, values, status=0):
     provide_helm()
-    return run("helm", *args, CHART, "--values=-", input=yaml.safe_dump(IMAGE | values), status=status)
+    return run("helm", *args, CHART, "--values=-", input=yaml.safe_dump(REQUIRED | values), status=status)
 
 
 @pytest.fixture(scope="module")
@@ -75,12 +75,12 @@ def test_lint_finds_nothing(name):
 @pytest.mark.root
 @pytest.mark.parametrize("name", VALUES)
 def test_api_server_accepts_an_installation_and_an_upgrade(api_server, snapshot_classes, name):
-    values = IMAGE | VALUES[name]
+    values = REQUIRED | VALUES[name]
     api_server.create_namespace(name)
     rendered = helm("template", "dfs", f"--namespace={name}", values=values).stdout
     check = ["apply", "--dry-run=server", "--validate=strict", "--warnings-as-errors", f"--namespace={name}"]
     api_server.kubectl(*check, "--filename=-", input=rendered)
-    assert "create secret generic dfs-identity" in api_server.install(name, values).stdout
+    assert "create secret generic dfs-join-secret" in api_server.install(name, values).stdout
     api_server.install(name, values | {"image": "registry.test/dfs:2"})
     api_server.host.run("helm", "uninstall", "dfs", f"--namespace={name}")
 
@@ -89,6 +89,7 @@ def test_api_server_accepts_an_installation_and_an_upgrade(api_server, snapshot_
     "values, complaint",
     [
         ({"image": ""}, "/image"),
+        ({"controller": {}}, "controller.cluster"),
         ({"node": {"enabled": True}}, "'node'"),
         ({"driverName": "Not/A/Name"}, "/driverName"),
         ({"controller": {"root": "/"}}, "/controller/root"),
@@ -122,7 +123,7 @@ def test_only_the_plugin_needs_privileges(api_server):
 @pytest.mark.root
 def test_controller_reads_no_secrets_and_starts_no_pods(api_server):
     api_server.create_namespace("rights")
-    api_server.install("rights", IMAGE)
+    api_server.install("rights", REQUIRED)
     ask = ["auth", "can-i", "--as=system:serviceaccount:rights:dfs-controller"]
     api_server.kubectl(*ask, "create", "persistentvolumes")
     api_server.kubectl(*ask, "update", "leases", "--namespace=rights")

@@ -37,7 +37,7 @@ def release(kube):
     release = Release(kube, "dfs", {"controller": {"static": [STATIC]}})
     with sidecars.working(kube):
         release.install()
-        release.create_identity()
+        release.wait_for_driver()
         release.wait_until_healthy()
         yield release
 

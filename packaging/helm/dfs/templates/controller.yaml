@@ -3,6 +3,9 @@
 {{- if and .Values.nodes.enabled (not $cluster) }}
 {{- $cluster = include "dfs.nodeAddresses" . }}
 {{- end }}
+{{- if not $cluster }}
+{{- fail "list nodes of your dfs cluster in controller.cluster, or set nodes.enabled" }}
+{{- end }}
 {{- /* Longer than a request of dfs with its retries, so that an election fails no call. */}}
 {{- $common := list "--leader-election" "--timeout=60s" }}
 apiVersion: apps/v1
@@ -26,6 +29,24 @@ spec:
       enableServiceLinks: false
       {{- include "dfs.placement" (list . $values) | nindent 6 }}
       {{- include "dfs.unprivilegedPod" . | nindent 6 }}
+      # Each pod logs in anew, and renews its own identity. One in a Secret would expire.
+      initContainers:
+        - name: login
+          {{- include "dfs.image" . | nindent 10 }}
+          args:
+            - login
+            - --secret-file=/etc/dfs-join-secret/join-secret
+            - {{ print "--user=" $values.user | quote }}
+            - --identity=/data/identity.dfs
+            - --timeout=5m
+            {{- range splitList "," $cluster }}
+            - {{ . | quote }}
+            {{- end }}
+          resources: {{ $values.resources | toJson }}
+          {{- include "dfs.unprivilegedContainer" . | nindent 10 }}
+          volumeMounts:
+            - {name: join-secret, mountPath: /etc/dfs-join-secret, readOnly: true}
+            - {name: home, mountPath: /data}
       containers:
         - name: dfs
           {{- include "dfs.image" . | nindent 10 }}
@@ -38,11 +59,7 @@ spec:
             {{- range $values.static }}
             - {{ print "--static=" . | quote }}
             {{- end }}
-          env:
-            - {name: DFS_IDENTITY, value: /etc/dfs-identity/identity.dfs}
-            {{- with $cluster }}
-            - {name: DFS_CLUSTER, value: {{ . | quote }}}
-            {{- end }}
+            - --identity=/data/identity.dfs
           livenessProbe:
             httpGet: {path: /healthz, port: 9808}
             periodSeconds: 30
@@ -52,7 +69,6 @@ spec:
           {{- include "dfs.unprivilegedContainer" . | nindent 10 }}
           volumeMounts:
             - {name: socket, mountPath: /csi}
-            - {name: identity, mountPath: /etc/dfs-identity, readOnly: true}
             - {name: home, mountPath: /data}
         {{- include "dfs.sidecar" (concat (list . "provisioner") $common) | nindent 8 }}
         {{- include "dfs.sidecar" (concat (list . "attacher") $common) | nindent 8 }}
@@ -64,6 +80,7 @@ spec:
         {{- include "dfs.sidecar" (list . "livenessProbe" "--http-endpoint=:9808" "--probe-timeout=8s") | nindent 8 }}
       volumes:
         - {name: socket, emptyDir: {}}
-        - {name: home, emptyDir: {}}
-        - name: identity
-          secret: {secretName: {{ $values.identitySecret | quote }}, defaultMode: 0400}
+        # In memory, so that the identity's key stays off the host's disk.
+        - {name: home, emptyDir: {medium: Memory}}
+        - name: join-secret
+          secret: {secretName: {{ .Values.joinSecret | quote }}, defaultMode: 0400}

@@ -144,7 +144,7 @@ spec:
         - name: settings
           configMap: {name: {{ .Release.Name }}-nodes}
         - name: join-secret
-          secret: {secretName: {{ $values.joinSecret | quote }}, defaultMode: 0400}
+          secret: {secretName: {{ .Values.joinSecret | quote }}, defaultMode: 0400}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
