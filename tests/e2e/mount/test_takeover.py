@@ -31,6 +31,7 @@ class Successor:
         self.socket = socket.socket(socket.AF_UNIX)
         self.socket.connect(b"\0" + os.getxattr(mount.path, "dfs.takeover"))
         self.messages = []
+        self.point = mount.path
 
     def close(self):
         self.socket.close()
@@ -41,7 +42,8 @@ class Successor:
 
     def greet(self):
         assert self.socket.recv(len(GREETING), socket.MSG_WAITALL) == GREETING
-        self.socket.sendall(GREETING)
+        prefix = "trusted." if os.geteuid() == 0 else ""
+        self.socket.sendall(GREETING + os.getxattr(self.point, f"{prefix}dfs.takeover.secret"))
         self.receive()
         self.receive()
 
@@ -390,6 +392,18 @@ def test_other_settings_and_identities_are_refused(new_mount, remote):
         newer.socket.sendall(b"dfsmount" + struct.pack("<I", 999))
         assert newer.socket.recv(100, socket.MSG_WAITALL) == GREETING
     mount.take_over("--strict", "--cache-size", "16MiB")
+
+
+@pytest.mark.root
+def test_root_without_its_capabilities_gets_nothing(new_mount):
+    mount = new_mount("--allow-other")
+    assert errno_of(os.getxattr, mount.path, "dfs.takeover.secret") in ("ENODATA", "EOPNOTSUPP")
+    with contextlib.closing(Successor(mount)) as guessing:
+        guessing.socket.sendall(GREETING + bytes(16))
+        assert guessing.socket.recv(100, socket.MSG_WAITALL) == GREETING
+    contained = ["setpriv", "--bounding-set=-sys_admin", *mount.command]
+    assert "CAP_SYS_ADMIN" in refusal(mount, command=contained)["hint"]
+    mount.take_over()
 
 
 @pytest.mark.root

@@ -61,9 +61,6 @@ const BACKGROUND_REQUESTS_MAX: u16 = 64;
 /// The most that one COPY_FILE_RANGE copies, which bounds its work. The caller asks for the rest.
 const COPY_BYTES_MAX: u64 = 1 << 31;
 
-/// The attribute of the mounted directory that has the address for a takeover. It is not listed.
-pub const TAKEOVER_NAME: &str = "dfs.takeover";
-
 /// What fuser calls for each request.
 pub struct Filesystem(pub Arc<Requests>);
 
@@ -273,9 +270,9 @@ impl fuser::Filesystem for Filesystem {
         if inode == INodeNo::ROOT && name == METRICS_NAME {
             return ReplySized(reply, size).send(Ok(self.0.metrics.value(size)));
         }
-        if inode == INodeNo::ROOT && name == TAKEOVER_NAME {
-            let address = self.0.takeover_address.get().map(|it| it.clone().into_bytes());
-            ReplySized(reply, size).send(address.ok_or(Errno::ENODATA));
+        let takeover = self.0.takeover.get().filter(|_| inode == INodeNo::ROOT);
+        if let Some(value) = takeover.and_then(|it| it.attribute(name)) {
+            ReplySized(reply, size).send(Ok(value));
             return self.0.readers.park_if_paused();
         }
         let name = name.to_owned();

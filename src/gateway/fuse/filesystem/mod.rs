@@ -3,6 +3,7 @@
 //! - `calls`: which handler serves which request, and what is negotiated with the kernel.
 //! - `requests`: runs a handler, and replies early if its caller gives up.
 //! - `pause`: stops the requests for a takeover.
+//! - `takeover`: the attributes with which a successor reaches this process.
 //! - `replies`: how each kind of result is sent, or undone if it is no longer wanted.
 //! - `signals`: which signals make a caller give up.
 //! - `metrics`: counts the requests, and reports all metrics of the mount.
@@ -16,9 +17,11 @@ mod pause;
 mod replies;
 mod requests;
 mod signals;
+mod takeover;
 
-pub use calls::{Filesystem, TAKEOVER_NAME};
+pub use calls::Filesystem;
 pub use metrics::Metrics;
 pub use pause::LockRequest;
 pub use replies::Handlers;
 pub use requests::{KernelInit, Requests};
+pub use takeover::TakeoverAccess;

@@ -10,6 +10,7 @@ use super::metrics::Metrics;
 use super::pause::{LockWaits, Readers};
 use super::replies::{Handlers, Reply};
 use super::signals::{Demand, demand};
+use super::takeover::TakeoverAccess;
 use crate::kernel::Caller;
 use dfs_client::Env;
 use fuser::{Errno, Request, RequestId};
@@ -63,8 +64,8 @@ pub struct Requests {
     handlers: Arc<Handlers>,
     pub(super) metrics: Metrics,
     pub init: OnceLock<KernelInit>,
-    /// The abstract socket at which another process can take the mount over.
-    pub takeover_address: OnceLock<String>,
+    /// Set once another process can take the mount over.
+    pub takeover: OnceLock<TakeoverAccess>,
     pub readers: Readers,
     pub lock_waits: LockWaits,
     env: Env,
@@ -85,7 +86,7 @@ impl Requests {
             handlers,
             metrics,
             init: OnceLock::new(),
-            takeover_address: OnceLock::new(),
+            takeover: OnceLock::new(),
             readers: Readers::default(),
             lock_waits: LockWaits::default(),
             env,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! greeting:   "dfsmount" | format, u32 LE      the same in all versions
+//! secret:     16 bytes                         from the successor, after its greeting
 //! message:    length, u64 LE | the codec's encoding
 //! descriptor: one byte with SCM_RIGHTS
 //! ```
@@ -54,6 +55,23 @@ impl Channel {
         let why =
             format!("the other process has the takeover format {format}, and this one {FORMAT}");
         Err(Error::failed(why).hint("unmount, and mount again"))
+    }
+
+    pub async fn send_secret(&mut self, secret: [u8; 16]) -> Result<()> {
+        self.0.write_all(&secret).await.map_err(broken)
+    }
+
+    /// # Errors
+    /// `denied` if the other process sends another.
+    pub async fn receive_secret(&mut self, secret: [u8; 16]) -> Result<()> {
+        // A comparison of two integers takes constant time.
+        if self.0.read_u128_le().await.map_err(broken)? == u128::from_le_bytes(secret) {
+            return Ok(());
+        }
+        Err(Error::new(
+            Code::Denied,
+            "the other process lacks the mount's secret",
+        ))
     }
 
     pub async fn send<T: Serialize>(&mut self, message: &T) -> Result<()> {

@@ -3,7 +3,7 @@
 use super::channel::Channel;
 use super::messages::{Offer, Settings, State, pid_namespace};
 use super::replay::Replay;
-use crate::filesystem::{Filesystem, Requests, TAKEOVER_NAME};
+use crate::filesystem::{Filesystem, Requests, TakeoverAccess};
 use crate::inodes::Inodes;
 use crate::session::mount_point::MountPoint;
 use dfs_client::{DiskCache, Error, Result};
@@ -19,6 +19,8 @@ use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+/// How long a process may take to show that it is a successor. Others wait meanwhile.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a successor may take to connect to the cluster. Others wait meanwhile.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the commits before the pause may take.
@@ -63,13 +65,12 @@ impl Listener {
         point: MountPoint,
         callers_namespace: Option<PathBuf>,
     ) -> Listener {
-        let random = u128::from_le_bytes(inodes.env.rng.bytes16());
-        let address = format!("dfs-mount-{random:032x}");
-        let socket = listen(&address).inspect_err(|error| {
+        let access = TakeoverAccess::random(&inodes.env);
+        let socket = listen(&access.address).inspect_err(|error| {
             tracing::warn!(%error, "cannot listen for a takeover, so there can be none");
         });
         if socket.is_ok() {
-            requests.takeover_address.get_or_init(|| address);
+            requests.takeover.get_or_init(|| access);
         }
         Listener {
             socket: socket.ok(),
@@ -105,6 +106,8 @@ impl Listener {
     }
 
     async fn prepare(&self, mut channel: Channel) -> Result<Successor<'_>> {
+        let admitted = timeout(ADMISSION_TIMEOUT, self.admit(&mut channel)).await;
+        admitted.unwrap_or_else(|_| Err(late("the new process")))?;
         let own = Settings::of(&self.inodes);
         let offered = timeout(CONNECT_TIMEOUT, self.offer(&mut channel, &own)).await;
         let settings = offered.unwrap_or_else(|_| Err(late("the new process")))?;
@@ -125,14 +128,19 @@ impl Listener {
         }
     }
 
+    async fn admit(&self, channel: &mut Channel) -> Result<()> {
+        channel.send_greeting().await?;
+        channel.receive_greeting().await?;
+        let access = self.requests.takeover.get().expect("it has a socket");
+        channel.receive_secret(access.secret).await
+    }
+
     /// Returns the settings of the successor, which sends them once it has reached the cluster.
     async fn offer(&self, channel: &mut Channel, own: &Settings) -> Result<Settings> {
         let init = *self.requests.init.get().expect("the session has started");
         let replay = Replay::start(Filesystem(self.requests.clone()), init, &self.config);
         let replay = replay.map_err(|e| Error::io("offer", self.point.path(), &e));
         let negotiated = replay?.0.negotiated;
-        channel.send_greeting().await?;
-        channel.receive_greeting().await?;
         let offer = Offer {
             now: self.inodes.start(),
             init,
@@ -186,7 +194,8 @@ impl Listener {
         if let Ok(permit) = self.wakers.clone().try_acquire_owned() {
             let point = self.point.clone();
             self.inodes.env.spawn.blocking(Box::new(move || {
-                let _ = rustix::fs::getxattr(point.path(), TAKEOVER_NAME, &mut [0u8; 0]);
+                let _ =
+                    rustix::fs::getxattr(point.path(), TakeoverAccess::ADDRESS_NAME, &mut [0u8; 0]);
                 drop(permit);
             }));
         }

@@ -3,13 +3,13 @@
 use super::channel::Channel;
 use super::messages::{Offer, Settings, State, pid_namespace};
 use super::replay::Replay;
-use crate::filesystem::{Filesystem, LockRequest, Requests, TAKEOVER_NAME};
+use crate::filesystem::{Filesystem, LockRequest, Requests, TakeoverAccess};
 use crate::inodes::Inodes;
 use crate::kernel::Caller;
 use crate::options::MountOptions;
 use crate::session::mount_point::MountPoint;
 use dfs_client::types::WallTime;
-use dfs_client::{Clock, DiskCache, Env, Error, Result};
+use dfs_client::{Clock, Code, DiskCache, Env, Error, Result};
 use fuser::{Config, Session};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -64,11 +64,13 @@ impl Predecessor {
 
     async fn greet(env: &Env, point: MountPoint) -> Result<Predecessor> {
         let path = point.path().to_owned();
-        let mut channel = Channel::new(connect(env, path).await?)?;
+        let mut channel = Channel::new(connect(env, path.clone()).await?)?;
         channel.receive_greeting().await?;
+        let secret = env.run_blocking(move || read_secret(&path)).await?;
         let own = env.clock.clone();
         let asked = own.now();
         channel.send_greeting().await?;
+        channel.send_secret(secret).await?;
         let offer: Offer = channel.receive().await?;
         if offer.ending_namespace.is_some() && offer.ending_namespace == pid_namespace() {
             let why =
@@ -208,7 +210,7 @@ impl Clock for ContinuedClock {
 async fn connect(env: &Env, point: PathBuf) -> Result<UnixStream> {
     let connect = move || {
         let mut address = [0; ADDRESS_BYTES_MAX];
-        let len = rustix::fs::getxattr(&point, TAKEOVER_NAME, &mut address)?;
+        let len = rustix::fs::getxattr(&point, TakeoverAccess::ADDRESS_NAME, &mut address)?;
         let address = SocketAddr::from_abstract_name(&address[..len])?;
         let stream = std::os::unix::net::UnixStream::connect_addr(&address)?;
         stream.set_nonblocking(true).map(|()| stream)
@@ -219,6 +221,19 @@ async fn connect(env: &Env, point: PathBuf) -> Result<UnixStream> {
             "it needs a version with --takeover, and the same user and network namespace as this one",
         )
     })
+}
+
+fn read_secret(point: &Path) -> Result<[u8; 16]> {
+    let mut secret = [0; 16];
+    let mut names = TakeoverAccess::SECRET_NAMES.into_iter();
+    if names.any(|name| rustix::fs::getxattr(point, name, &mut secret).is_ok()) {
+        return Ok(secret);
+    }
+    let error = Error::new(
+        Code::Denied,
+        "this process may not take a mount of root over",
+    );
+    Err(error.hint("run it with the capability CAP_SYS_ADMIN"))
 }
 
 fn unresponsive() -> Error {
