@@ -6,14 +6,10 @@ use dfs_client::types::Name;
 use dfs_client::{AclReason, names};
 use dfs_client::{Code, Error, Reason, VersioningReason};
 use fuser::Errno;
-use parking_lot::Mutex;
 use std::ffi::OsStr;
 
 /// The result of a request of the kernel.
 pub type Result<T> = std::result::Result<T, Errno>;
-
-/// The error that was logged last, and how often in a row it has occurred.
-static LAST_LOGGED: Mutex<Option<(Error, u64)>> = Mutex::new(None);
 
 /// Returns the error number that a local file system gives in the same situation.
 pub fn of(error: &Error) -> Errno {
@@ -30,24 +26,14 @@ pub fn of(error: &Error) -> Errno {
     errno
 }
 
-/// Like [`of`], and logs the error of the system call `call` unless its number says everything. An
-/// error that keeps recurring is logged at each doubling of its count.
+/// Like [`of`], and logs the error of the system call `call` unless its number says everything.
 pub fn report(call: &str, error: &Error) -> Errno {
     let errno = of(error);
     if !needs_log(error, errno) {
         tracing::debug!("{call} failed: {error}");
         return errno;
     }
-    let mut last = LAST_LOGGED.lock();
-    let times = match &*last {
-        Some((last, times)) if last == error => times + 1,
-        _ => 1,
-    };
-    *last = Some((error.clone(), times));
-    drop(last);
-    if times.is_power_of_two() {
-        tracing::warn!(times, "{call} failed: {error}");
-    }
+    tracing::warn!(errno = errno.code(), "{call} failed: {error}");
     errno
 }
 

@@ -1,8 +1,8 @@
 //! Limits the rate of repeated log lines, so that a retry loop or a failing disk cannot flood the
-//! log of a node.
+//! log of a node, and a program cannot flood that of a mount.
 //!
-//! Lines are alike if they come from the same place in the code and name the same node, group or
-//! disk. Events and debug lines are never suppressed.
+//! Lines are alike if they come from the same place in the code and name the same node, group,
+//! disk or error number. Events and debug lines are never suppressed.
 
 use dfs_core::text::escape_document;
 use dfs_core::token_bucket::TokenBucket;
@@ -26,13 +26,14 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of kinds of lines that are counted. At that, all counts start over.
 const KINDS_MAX: usize = 50_000;
 /// The fields that say what a line is about.
-const SUBJECT_FIELDS: [&str; 4] = ["node", "group", "shard", "disk"];
+const SUBJECT_FIELDS: [&str; 5] = ["node", "group", "shard", "disk", "errno"];
 
 /// Formats lines with `F`, and drops those above the limit. The next like line that passes gets a
 /// field `suppressed` with their number.
 pub struct RateLimited<F> {
     format: F,
     is_json: bool,
+    levels: &'static [Level],
     budgets: Mutex<HashMap<(Identifier, String), Budget>>,
 }
 
@@ -41,14 +42,23 @@ impl<F> RateLimited<F> {
         RateLimited {
             format,
             is_json,
+            levels: &[Level::ERROR, Level::WARN, Level::INFO],
             budgets: Mutex::default(),
+        }
+    }
+
+    /// Limits only warnings, in text.
+    pub fn warnings(format: F) -> Self {
+        RateLimited {
+            levels: &[Level::WARN],
+            ..RateLimited::new(format, false)
         }
     }
 
     /// Returns how many like lines were suppressed before this one; `None`: suppress it too.
     fn admit(&self, event: &Event<'_>) -> Option<u64> {
         let site = event.metadata();
-        if *site.level() > Level::INFO || site.target() == EVENT_LOG_TARGET {
+        if !self.levels.contains(site.level()) || site.target() == EVENT_LOG_TARGET {
             return Some(0);
         }
         let mut subject = String::new();

@@ -40,7 +40,7 @@ fn default_filter(serving: bool, quiet: bool, verbose: u8, json: bool) -> String
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Log {
     Client,
-    /// Its lines are not limited, because some say where a file's content was saved.
+    /// Its errors are not limited, because some say where a file's content was saved.
     Mount,
     Node(LogFormat),
 }
@@ -85,7 +85,7 @@ pub fn init_logging(globals: &Globals, kind: Log) {
     // A second initialization in the same process (tests) keeps the first subscriber.
     let _ = match kind {
         Log::Client => log.without_time().try_init(),
-        Log::Mount => log.try_init(),
+        Log::Mount => log.map_event_format(RateLimited::warnings).try_init(),
         Log::Node(LogFormat::Text) => log
             .map_event_format(|format| RateLimited::new(format, false))
             .try_init(),
