@@ -80,6 +80,8 @@ impl Principal {
     pub fn author(&self) -> Uid {
         match &self.role {
             Role::Lifecycle => Uid::LIFECYCLE,
+            // Otherwise a pod could evict the trash of any user, and keep trash under each uid.
+            _ if self.user.uid.is_attachment() => Uid::VOLUME,
             Role::SharedMount(local) => local.user.uid,
             Role::User | Role::Anonymous | Role::Node => self.user.uid,
         }

@@ -34,6 +34,7 @@ impl AccountNames {
         let name = match uid {
             Uid::ANONYMOUS => Some("anonymous"),
             Uid::LIFECYCLE => Some("lifecycle"),
+            Uid::VOLUME => Some("volume"),
             _ => name_of(&self.accounts.users, uid),
         };
         name.map_or_else(|| uid.to_string().into(), Cow::from)

@@ -77,6 +77,8 @@ impl Uid {
     pub const ANONYMOUS: Uid = Uid(u32::MAX - 2);
     /// The author of what lifecycle rules delete. No account can have it.
     pub const LIFECYCLE: Uid = Uid(u32::MAX - 3);
+    /// The author of all changes of volumes, whose pods choose their own uids. No account can have it.
+    pub const VOLUME: Uid = Uid(u32::MAX - 4);
     /// The uids of attachments, each of which lets one host use one volume. No account can have one.
     pub const ATTACHMENTS: std::ops::Range<u32> = 0xf000_0000..0xffff_0000;
 

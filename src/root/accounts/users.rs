@@ -369,7 +369,8 @@ impl AccountEditor<'_, '_> {
     }
 
     fn ensure_free(&self, uid: Uid) -> Result<()> {
-        if [UID_NONE, Uid::ANONYMOUS, Uid::LIFECYCLE].contains(&uid) || uid.is_attachment() {
+        let reserved = [UID_NONE, Uid::ANONYMOUS, Uid::LIFECYCLE, Uid::VOLUME];
+        if reserved.contains(&uid) || uid.is_attachment() {
             return Err(Error::usage(format!("uid {uid} is reserved")).hint("use another uid"));
         }
         let Some(owner) = self.users.iter().find(|user| user.account.uid == uid) else {
