@@ -200,7 +200,7 @@ pub(super) async fn versions_at(run: &BackupRun, path: &DfsPath) -> Result<Vec<F
 pub(super) async fn locate(run: &BackupRun, id: FileId, then: &DfsPath) -> Result<Option<DfsPath>> {
     match run.client.fs().locate(id, then).await? {
         Located::At(path) => Ok(Some(path)),
-        Located::Removed => Ok(None),
+        Located::Removed | Located::AncestorRemoved => Ok(None),
         Located::Unknown => Err(moved_error()),
     }
 }

@@ -87,6 +87,9 @@ pub enum Located {
     Removed,
     /// The changelog no longer tells, or the user may not learn the path.
     Unknown,
+    /// An ancestor of the given path was removed. The entry went with it, unless it had left by a rename that
+    /// the changelog no longer has.
+    AncestorRemoved,
 }
 
 /// A file version, with the start of its content and the right to read the rest.

@@ -40,6 +40,7 @@ pub struct Search {
     /// The paths at which the search has entered a shard.
     entered: BTreeSet<DfsPath>,
     steps: u32,
+    has_seen_id: bool,
     result: Located,
 }
 
@@ -73,6 +74,8 @@ pub struct Probed {
     found: Option<DfsPath>,
     /// A lead has ended with a removal.
     is_removed: bool,
+    /// A row names the id, so the changelog has all that has happened to the entry since.
+    has_seen_id: bool,
     /// The most likely one comes first.
     leads: Vec<Lead>,
 }
@@ -94,6 +97,7 @@ impl Search {
             last_known,
             entered: BTreeSet::new(),
             steps: 0,
+            has_seen_id: false,
             result: Located::Unknown,
         }
     }
@@ -113,6 +117,7 @@ impl Search {
     /// Records the result of a step.
     pub fn record(&mut self, probed: Probed) {
         self.leads.extend(probed.leads.into_iter().rev());
+        self.has_seen_id |= probed.has_seen_id;
         if let Some(path) = probed.found {
             self.result = Located::At(path);
             self.leads.clear();
@@ -123,7 +128,10 @@ impl Search {
 
     /// Returns what the search has found.
     pub fn finish(self) -> Located {
-        self.result
+        match self.result {
+            Located::Removed if !self.has_seen_id => Located::AncestorRemoved,
+            result => result,
+        }
     }
 }
 
@@ -252,6 +260,7 @@ impl Prober<'_> {
             // left this shard since, and have come back below one of its junctions.
             if let Some((at, fate)) = self.own_fate(&row) {
                 probed.add(self.go_on(&at, fate, revision)?);
+                probed.has_seen_id = true;
                 return Ok(probed);
             }
             // A row for the path itself is about another entry, and a creation about a new one.

@@ -156,7 +156,7 @@ def test_the_handle_of_a_copy_never_names_its_undeleted_source(new_mount, cluste
     cluster.dfs("policy", "set", remote, "--versioning", "enabled")
     mount = new_mount("--export")
     source = handle_of(write(mount.path / "f", "source"))
-    (mount.path / "f").rename(mount.path / "g")
+    (mount.path / "f").rename(write(mount.path / "g", "replaced"))
     until(lambda: handle_of(mount.path / "g") != source, "the copy has its own handle")
     copy = handle_of(write(mount.path / "g", "copy"))
     cluster.dfs("undelete", f"{remote}/f")

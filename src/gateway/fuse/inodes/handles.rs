@@ -61,7 +61,8 @@ impl Inodes {
                 return Ok(Located::Unknown);
             };
             match self.client.fs().locate(id, &hint).await? {
-                Located::Unknown => tried.push(hint),
+                // A hint may be older than the changelog.
+                Located::Unknown | Located::AncestorRemoved => tried.push(hint),
                 located => return Ok(located),
             }
         }

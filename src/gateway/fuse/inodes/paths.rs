@@ -8,7 +8,6 @@ use super::snapshots::is_in_snapshots;
 use super::state::Inodes;
 use crate::kernel::Caller;
 use dfs_client::types::{DfsPath, FileId, Name, ReadLevel};
-use dfs_client::volume::AttachedDir;
 use dfs_client::{Code, Error, Located, Reason, Result, lacks_permission};
 use std::time::Duration;
 use tokio::sync::{RwLockReadGuard, RwLockWriteGuard};
@@ -62,7 +61,8 @@ impl Follow<'_> {
             }
         } else if needs_search {
             let mut located = Box::pin(inodes.client.fs().locate(id, &self.path)).await?;
-            if matches!(located, Located::Unknown) && !is_ambiguous && Caller::is_nfsd() {
+            let is_unsure = matches!(located, Located::Unknown | Located::AncestorRemoved);
+            if is_unsure && !is_ambiguous && Caller::is_nfsd() {
                 // Renames go on during a scan.
                 _renames = None;
                 located = Box::pin(inodes.locate_by_hints(id)).await?;
@@ -74,7 +74,9 @@ impl Follow<'_> {
                 // The file was renamed and is back at this path, so try again.
                 Located::At(_) => {}
                 Located::Unknown => return Err(lost(&self.path, "its new path is not known")),
-                Located::Removed => return Err(Reason::NoSuchEntry.at(&self.path)),
+                Located::Removed | Located::AncestorRemoved => {
+                    return Err(Reason::NoSuchEntry.at(&self.path));
+                }
             }
         }
         self.path = inodes.path(id)?;
@@ -89,7 +91,7 @@ impl Follow<'_> {
         let id = ancestor.unwrap_or(inodes.live_root);
         let path = match inodes.client.fs().locate(id, dir).await? {
             Located::At(path) if path != *dir => path,
-            Located::At(_) | Located::Unknown | Located::Removed => return Ok(false),
+            _ => return Ok(false),
         };
         if is_in_snapshots(inodes.root) {
             inodes.state.lock().table.move_root_below(&path)?;
@@ -127,8 +129,7 @@ impl Inodes {
     pub(super) async fn attach(&self, id: FileId, path: &DfsPath) -> Result<Option<Attached<'_>>> {
         let ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
         // A volume may not look above its directory, and the table needs no ids from there.
-        let volume = self.client.who_am_i().extensions.get::<AttachedDir>();
-        let hidden = volume.map_or(0, |AttachedDir(dir)| dir.depth().saturating_sub(1));
+        let hidden = (self.volume.as_ref()).map_or(0, |dir| dir.depth().saturating_sub(1));
         let mut paths = Vec::from_iter(ancestors.filter(|above| above.depth() > hidden));
         paths.reverse();
         let infos = self.client.fs().stat_many(&paths, ReadLevel::Linearizable);

@@ -14,6 +14,7 @@ use crate::kernel::Notifier;
 use crate::options::MountOptions;
 use dfs_client::limits::LINKS_MAX;
 use dfs_client::types::{DfsPath, FileId, Kind, Name, SnapshotId, Timestamp};
+use dfs_client::volume::AttachedDir;
 use dfs_client::{Client, Env, Result};
 use fuser::Errno;
 use parking_lot::Mutex;
@@ -38,6 +39,8 @@ pub struct Inodes {
     pub root: FileId,
     /// The mounted directory, or if that is below `DIR/.snap`, DIR.
     pub live_root: FileId,
+    /// The directory to which the identity is confined; `None`: it is no volume's.
+    pub volume: Option<DfsPath>,
     /// `None` without `--export`.
     pub export: Option<Arc<Export>>,
     pub(super) state: Mutex<State>,
@@ -117,7 +120,9 @@ impl Inodes {
             root_stat,
             rights_read_at: now,
         };
+        let volume = client.who_am_i().extensions.get::<AttachedDir>();
         Inodes {
+            volume: volume.map(|it| it.0),
             export: None,
             client,
             env,

@@ -171,6 +171,14 @@ fn a_removed_or_replaced_entry_is_reported_as_removed() {
 }
 
 #[test]
+fn the_removal_of_an_ancestor_proves_nothing_about_an_entry_that_no_row_names() {
+    let mut set = ShardSet::with(&["/a/d"], &[]);
+    set.op(remove("/a/d", Removal::Tree));
+    let located = set.locate(FileId(u64::MAX), "/a/d/f");
+    assert_eq!(located, Located::AncestorRemoved);
+}
+
+#[test]
 fn a_guessed_id_tells_no_name_that_the_user_may_not_list() {
     let mut set = ShardSet::with(&["/d"], &[]);
     let file = set.op(put("/d/secret", "x", Absent)).etag.id;

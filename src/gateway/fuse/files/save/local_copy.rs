@@ -52,7 +52,7 @@ impl Files {
     /// Fails with ENOSPC while the rescue copies of a writer take all the space that they may.
     pub(in crate::files) async fn ensure_rescue_space(&self, writer: Writer) -> errno::Result<()> {
         let options = &self.inodes.options;
-        let uid = RescueDirs::owner_for(writer.uid);
+        let uid = self.owner_of_copies(writer.uid);
         let now = self.clock();
         let known = self.allowances.rescued.lock().get(&uid).copied();
         let is_valid =
@@ -82,6 +82,14 @@ impl Files {
         let hint = "list them with `dfs mount --conflicts`, copy them back, and delete them";
         errno::report("write", &error.hint(hint));
         Err(Errno::ENOSPC)
+    }
+
+    /// The uids of pods are no users of the host, and must not get `--conflicts-size` each.
+    fn owner_of_copies(&self, uid: u32) -> u32 {
+        if self.inodes.volume.is_some() {
+            return Writer::of_mount().uid;
+        }
+        RescueDirs::owner_for(uid)
     }
 
     /// Returns who gets the rescue copy of a file that the caller opens for writing. While several users
@@ -193,7 +201,8 @@ impl Files {
     ) -> Result<Arc<Draft>> {
         let dirs = self.inodes.options.rescue_dirs.clone();
         let name = name.to_owned();
-        let create = move || dirs.create(RescueDirs::owner_for(uid), &name, size);
+        let uid = self.owner_of_copies(uid);
+        let create = move || dirs.create(uid, &name, size);
         self.on_disk(create).await.map(Arc::new)
     }
 
@@ -204,7 +213,7 @@ impl Files {
         record: RescueRecord,
     ) -> Result<PathBuf> {
         let finished = self.on_disk(move || draft.finish(&record)).await;
-        (self.allowances.rescued.lock()).remove(&RescueDirs::owner_for(uid));
+        (self.allowances.rescued.lock()).remove(&self.owner_of_copies(uid));
         finished
     }
 
