@@ -19,7 +19,7 @@ use crate::notification::{Webhook, WebhookInfo};
 use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use crate::sign_in::{Binding, Provider};
-use crate::volume::{NewAttachment, VolumeCertificate};
+use crate::volume::{Attachment, NewAttachment, VolumeCertificate};
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, Uid};
 use serde::{Deserialize, Serialize};
@@ -166,6 +166,8 @@ pub enum AdminRequest {
         /// `None`: all hosts.
         host: Option<[u8; 32]>,
     },
+    /// Lists the attachments of a directory that are in force.
+    Attachments(DfsPath),
 }
 
 /// The key that is derived from a join secret. Its `Debug` shows nothing.
@@ -257,6 +259,7 @@ pub enum AdminResponse {
     Providers(Vec<Provider>),
     Webhooks(Vec<WebhookInfo>),
     Attached(VolumeCertificate),
+    Attachments(Vec<Attachment>),
 }
 
 /// The responses of all cluster members to one request.

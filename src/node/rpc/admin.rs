@@ -213,6 +213,11 @@ impl Node {
                 let issued = Box::pin(self.auth.attach_volume(caller, new)).await;
                 issued.map(AdminResponse::Attached)
             }
+            AdminRequest::Attachments(dir) => {
+                self.cluster.catch_up_with_root().await?;
+                let all = self.cluster.view().attachments.of_dir(&dir);
+                Ok(AdminResponse::Attachments(all))
+            }
             AdminRequest::DetachVolume { dir, host } => {
                 let done = format!("detached {dir}");
                 self.change_and_say(RootCommand::DetachVolume { dir, host }, done)

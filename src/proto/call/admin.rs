@@ -22,7 +22,7 @@ use crate::notification::{Webhook, WebhookInfo};
 use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use crate::sign_in::{Binding, IdentityId, IdentityInfo, NewSession, Provider, SessionCredentials};
-use crate::volume::{NewAttachment, VolumeCertificate};
+use crate::volume::{Attachment, NewAttachment, VolumeCertificate};
 use bytes::Bytes;
 use dfs_core::types::{
     CaGeneration, DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, Redundancy, SecretKey, Uid,
@@ -92,6 +92,7 @@ calls! {
     RemoveGroup(gid: Gid) -> String { Done(text) => text }
 
     AttachVolume(new: NewAttachment) -> VolumeCertificate { Attached(issued) => issued }
+    Attachments(dir: DfsPath) -> Vec<Attachment> { Attachments(all) => all }
     DetachVolume { dir: DfsPath, host: Option<[u8; 32]> } -> String { Done(text) => text }
 }
 

@@ -293,6 +293,7 @@ fn of_admin(request: &AdminRequest) -> RequestFacts<'static> {
         | R::Tokens
         | R::Providers
         | R::Webhooks
+        | R::Attachments(_)
         | R::CheckRemove { .. }
         | R::Diagnose(_)
         | R::Recover(RecoveryRequest::Start { dry_run: true, .. })

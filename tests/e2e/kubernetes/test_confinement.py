@@ -2,7 +2,7 @@
 
 import os
 
-from e2e.harness import errno_of, until
+from e2e.harness import MIB, as_user, errno_of, opened, until
 
 from .csi import code_of
 from .volumes import Staged
@@ -56,8 +56,51 @@ def test_a_read_only_attachment_changes_nothing_and_ends_with_its_detach(cluster
     assert dfs("ls", volume.id) == 0
     assert dfs("rm", f"{volume.id}/f") != 0
     for _ in range(2):
-        controller.ControllerUnpublishVolume(volume_id=volume.id, node_id=volume.node_id)
+        volume.detach()
     until(lambda: dfs("ls", volume.id) != 0, "the detach holds", seconds=5)
+
+
+def test_all_uids_of_a_volume_share_one_trash_and_evict_no_user(new_cluster, new_plugin):
+    cluster = new_cluster(nodes=1)
+    volume = Staged(
+        new_plugin("controller", cluster=cluster), new_plugin("node", cluster=cluster), size=4 * MIB
+    )
+    cluster.dfs("user", "add", "ann", "--uid", "1000")
+    cluster.dfs("quota", "set", "--user", "ann", "--bytes", "4MiB")
+    cluster.dfs("mkdir", "/home")
+    cluster.dfs("chown", "ann", "/home")
+    ann = cluster.login("ann")
+    cluster.dfs(*ann, "put", "-", "/home/thesis", input=b"thesis")
+    cluster.dfs(*ann, "rm", "/home/thesis")
+    for number, uid in enumerate([1000, 1000, 2000, 3000]):
+        as_user(uid, (volume.path / f"f{number}").write_bytes, os.urandom(3 * MIB))
+        as_user(uid, (volume.path / f"f{number}").unlink)
+    trash = lambda: cluster.dfs("undelete", "--list", volume.id).stdout
+    until(lambda: b"f2" not in trash(), "the older files are evicted")
+    assert b"f3" in trash()
+    cluster.dfs(*ann, "undelete", "/home/thesis")
+
+
+def test_a_pod_beyond_its_quota_leaves_little_on_the_host(cluster, controller, node):
+    volume = Staged(controller, node, size=4 * MIB)
+
+    def write_too_much():
+        with opened(volume.path / "large", os.O_WRONLY | os.O_CREAT) as file:
+            for _ in range(100):
+                assert errno_of(os.pwrite, file, b"x", 8 * MIB) == "EDQUOT"
+        os.truncate(volume.path / "large", MIB)
+        file = os.open(volume.path / "late", os.O_WRONLY | os.O_CREAT)
+        os.write(file, os.urandom(2 * MIB))
+        # Each name counts, so the quota has no room left for the write.
+        for name in ["second", "third"]:
+            os.link(volume.path / "large", volume.path / name)
+        assert errno_of(os.close, file) == "EDQUOT"
+
+    as_user(1234, write_too_much)
+    copies = until(lambda: list(node.state_dir.glob("conflicts/*/*/*")), "the rescue copy")
+    assert {it.parent.name for it in copies} == {"0"}
+    (log,) = node.state_dir.glob("volumes/*/mount.log")
+    assert log.read_text().count("refused a write") == 10
 
 
 def test_a_volume_follows_a_rotation_of_the_ca(new_cluster, new_plugin):

@@ -2,9 +2,9 @@
 
 import grpc
 
-from .csi import capability, code_of
+from e2e.harness import MIB, background, until
 
-MIB = 1 << 20
+from .csi import capability, code_of
 
 
 def create(controller, name="a", size=MIB, **fields):
@@ -89,3 +89,58 @@ def test_a_call_outlives_its_client_and_excludes_others(new_cluster, new_plugin)
     assert code_of(create, controller, "other") == "UNAVAILABLE"
     cluster.nodes[0].start()
     assert create(controller).capacity_bytes == MIB
+
+
+def test_a_volume_limits_its_entries_and_gets_a_lost_quota_back(cluster, controller):
+    volume = create(controller).volume_id
+
+    def limits_after_expansion(size):
+        controller.ControllerExpandVolume(volume_id=volume, capacity_range={"required_bytes": size})
+        [quota] = [it for it in cluster.json("quota", "get", volume)["quotas"] if it.get("path") == volume]
+        return quota["max_bytes"], quota["max_entries"]
+
+    assert limits_after_expansion(MIB) == (MIB, 1024)
+    assert limits_after_expansion(64 * MIB) == (64 * MIB, 16384)
+    cluster.dfs("quota", "rm", volume)
+    assert limits_after_expansion(128 * MIB) == (128 * MIB, 32768)
+
+
+def test_no_volume_is_created_where_names_keep_their_history(cluster, controller, root):
+    cluster.dfs("mkdir", root)
+    cluster.dfs("policy", "set", root, "--versioning", "enabled")
+    assert code_of(create, controller) == "FAILED_PRECONDITION"
+
+
+def test_a_killed_clone_is_completed_and_a_failed_one_leaves_nothing(cluster, controller, root, tmp_path):
+    for number in range(300):
+        (tmp_path / f"tree/{number}").mkdir(parents=True)
+        (tmp_path / f"tree/{number}/f").write_bytes(b"x" * 1000)
+    volume = create(controller).volume_id
+    cluster.dfs("put", "-r", tmp_path / "tree", f"{volume}/tree")
+    source = {"volume_content_source": {"volume": {"volume_id": volume}}}
+    names = lambda: cluster.dfs("ls", root).stdout.decode().replace("/", "").split()
+
+    killed = background(code_of, create, controller, "clone", **source)
+    until(lambda: names() != ["a"], "the copy has begun", interval=0)
+    controller.kill()
+    killed.exception()
+    controller.start()
+    clone = create(controller, "clone", **source).volume_id
+    assert cluster.dfs("find", clone, "--type", "f").stdout.count(b"\n") == 300
+
+    before = names()
+    cluster.dfs("quota", "set", root, "--bytes", "700000")
+    assert code_of(create, controller, "third", **source) == "RESOURCE_EXHAUSTED"
+    assert names() == before
+    controller.DeleteVolume(volume_id=volume)
+
+
+def test_concurrent_calls_create_one_volume_or_are_told_to_wait(controller):
+    def outcome():
+        try:
+            return create(controller).volume_id
+        except grpc.RpcError as error:
+            return error.code().name
+
+    outcomes = {call.result() for call in [background(outcome) for _ in range(8)]}
+    assert outcomes - {"ABORTED"} == {it.volume.volume_id for it in controller.ListVolumes().entries} != set()

@@ -71,6 +71,16 @@ def test_a_dead_mount_is_replaced_at_its_targets(controller, node):
     assert not target.exists()
 
 
+def test_an_attached_volume_is_not_deleted_and_a_new_attachment_replaces_the_mount(controller, node):
+    volume = Staged(controller, node)
+    (volume.publish("a") / "f").write_bytes(b"kept")
+    assert code_of(controller.DeleteVolume, volume_id=volume.id) == "FAILED_PRECONDITION"
+    volume.detach()
+    volume.attach()
+    (volume.publish("b") / "g").write_bytes(b"new")
+    assert sorted(os.listdir(node.dir / "a")) == ["f", "g"]
+
+
 def test_an_open_file_outlives_an_upgrade_of_the_plugin(controller, node):
     volume = Staged(controller, node)
     target = volume.publish("a")

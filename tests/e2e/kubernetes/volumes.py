@@ -14,10 +14,16 @@ class Staged:
         self.node_id = node.NodeGetInfo().node_id
         self.path = node.dir / f"staging-{name}"
         self.path.mkdir()
-        self.context = controller.ControllerPublishVolume(
+        self.attach()
+        self.stage()
+
+    def attach(self):
+        self.context = self.controller.ControllerPublishVolume(
             volume_id=self.id, node_id=self.node_id, volume_capability=self.capability
         ).publish_context
-        self.stage()
+
+    def detach(self):
+        self.controller.ControllerUnpublishVolume(volume_id=self.id, node_id=self.node_id)
 
     def _fields(self):
         return {

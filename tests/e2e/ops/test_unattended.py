@@ -131,7 +131,8 @@ def test_the_join_secret_logs_an_administrator_in_once_there_is_a_cluster(site):
     login(SECRET)
     caller = site.json(*identity, "whoami")
     assert (caller["user"], caller["admin"]) == ("robot", True)
-    until(lambda: any("secret_id" in node.log() for node in site.nodes), "the login is audited")
+    audit = second.data / "audit/access.log"
+    until(lambda: audit.exists() and "secret_id" in audit.read_text(), "the login is audited")
     [token] = [it for it in site.json("token", "ls") if it["kind"] == "secret"]
     site.dfs("token", "rm", token["id"])
     login(SECRET, status=5)

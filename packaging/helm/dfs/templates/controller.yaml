@@ -29,7 +29,7 @@ spec:
       enableServiceLinks: false
       {{- include "dfs.placement" (list . $values) | nindent 6 }}
       {{- include "dfs.unprivilegedPod" . | nindent 6 }}
-      # Each pod logs in anew, and renews its own identity. One in a Secret would expire.
+      # Each pod logs in itself, and renews its own identity. One in a Secret would expire.
       initContainers:
         - name: login
           {{- include "dfs.image" . | nindent 10 }}

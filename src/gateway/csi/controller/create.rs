@@ -1,12 +1,12 @@
-//! `CreateVolume`. A volume is built under a hidden name that its request determines, and renamed when it
+//! `CreateVolume`. A volume is built in a hidden directory that its request determines, and renamed when it
 //! is complete. So it never exists without its quota, and a retry continues where a killed call has ended.
 
-use super::layout::hashed_name;
-use super::request::{Parameters, Sizes, ensure_supported, own_parameters};
+use super::layout::{hashed_name, name_for};
+use super::request::{Parameters, Sizes, ensure_supported, entries_for, own_parameters};
 use super::state::{Controller, ORIGIN_XATTR, Origin, if_found};
 use crate::messages::controller::{ContentSource, CreateVolume, OneVolume, Volume};
 use crate::status::{Reply, required, signed, status_of};
-use dfs_client::types::{DfsPath, Name, Policy, QuotaChange, Replacement, SnapshotOrigin};
+use dfs_client::types::{DfsPath, Name, Policy, Quota, QuotaChange, Replacement, SnapshotOrigin};
 use dfs_client::{ApplyOptions, Code, Error, OpIds, Progress, QuotaSubject, XattrChange};
 use parking_lot::Mutex;
 use tonic::Status;
@@ -24,6 +24,15 @@ const IDS: &OpIds = &OpIds::Automatic;
 enum Source {
     Snapshot(DfsPath, Name),
     Volume(DfsPath),
+}
+
+/// A checked request for a volume that does not exist.
+struct NewVolume<'a> {
+    dir: &'a DfsPath,
+    origin: &'a Origin,
+    parameters: Parameters,
+    source: Option<Source>,
+    bytes: u64,
 }
 
 impl Controller {
@@ -53,7 +62,7 @@ impl Controller {
         let _claim = self.claims.claim(dir.as_str())?;
         let bytes = match if_found(self.origin_of(&dir).await)? {
             Some(found) => {
-                let bytes = self.capacity_of(&dir).await?;
+                let bytes = self.limits_of(&dir).await?.bytes;
                 let is_same =
                     |bytes: &u64| found.as_ref() == Some(&origin) && sizes.contains(*bytes);
                 let why = format!("{dir}: it exists with another size, source or parameters");
@@ -63,7 +72,14 @@ impl Controller {
             }
             None => {
                 let bytes = self.size_for(sizes, source.as_ref()).await?;
-                Box::pin(self.build(&dir, &origin, parameters, source, bytes)).await?;
+                let new = NewVolume {
+                    dir: &dir,
+                    origin: &origin,
+                    parameters,
+                    source,
+                    bytes,
+                };
+                Box::pin(self.build(new)).await?;
                 tracing::info!("{dir}: created");
                 bytes
             }
@@ -105,65 +121,82 @@ impl Controller {
         Ok(bytes)
     }
 
-    async fn build(
-        &self,
-        dir: &DfsPath,
-        origin: &Origin,
-        parameters: Parameters,
-        source: Option<Source>,
-        bytes: u64,
-    ) -> Reply<()> {
+    /// Creates the root if necessary, and checks that a volume with this policy can be in it.
+    async fn prepare_root(&self, policy: &Policy) -> Reply<()> {
         let fs = self.client.fs();
         let root = &self.layout.root;
-        let Parameters { mut attrs, policy } = parameters;
-        let json = serde_json::to_vec(origin).expect("an origin has only strings");
-        let hidden = root.join(&hashed_name(".csi-", &json)).map_err(status_of)?;
-        fs.mkdir(root, ROOT_MODE, true, IDS)
-            .await
-            .map_err(status_of)?;
-        // A redundancy that the cluster cannot store must leave nothing behind.
+        let created = fs.mkdir(root, ROOT_MODE, true, IDS).await;
+        created.map_err(status_of)?;
+        // A name keeps its history there, so a new volume could have the files of a deleted one.
+        let versioning = self.client.versioning().state(root).await;
+        if versioning.map_err(status_of)?.is_some() {
+            return Err(Status::failed_precondition(format!(
+                "{root}: volumes cannot be created where versioning is set; choose another --root"
+            )));
+        }
         let checked = fs.check_policy(root, policy.redundancy, false).await;
-        checked.map_err(|error| match error.code {
+        checked.map(drop).map_err(|error| match error.code {
             Code::Conflict => Status::invalid_argument(error.to_string()),
             _ => status_of(error),
-        })?;
-        match source {
-            None => drop(
-                fs.mkdir(&hidden, DEFAULT_MODE, true, IDS)
-                    .await
-                    .map_err(status_of)?,
-            ),
-            Some(Source::Snapshot(from, name)) => self.copy(&from, &name, &hidden).await?,
-            Some(Source::Volume(from)) => {
-                self.copy_live(&from, &hashed_name("clone-", &json), &hidden)
-                    .await?
+        })
+    }
+
+    /// Builds a volume in a hidden directory. That stays only after an outage, for the retry.
+    async fn build(&self, new: NewVolume<'_>) -> Reply<()> {
+        self.prepare_root(&new.parameters.policy).await?;
+        let json = serde_json::to_vec(new.origin).expect("an origin has only strings");
+        let hidden = self.layout.root.join(&hashed_name(".csi-", &json));
+        let hidden = hidden.map_err(status_of)?;
+        let built = Box::pin(self.build_in(&hidden, json, new)).await;
+        if !(built.as_ref()).is_err_and(|it| it.code() == tonic::Code::Unavailable) {
+            let fs = self.client.fs();
+            if let Err(error) = fs.remove_tree(&hidden, true, IDS, &|_| {}).await {
+                tracing::warn!("{error}");
             }
         }
+        built
+    }
+
+    async fn build_in(&self, hidden: &DfsPath, json: Vec<u8>, new: NewVolume<'_>) -> Reply<()> {
+        let fs = self.client.fs();
+        let draft = &hidden.join(&name_for("", "new")).map_err(status_of)?;
+        let mkdir = async |dir, mode| fs.mkdir(dir, mode, true, IDS).await.map_err(status_of);
+        mkdir(hidden, ROOT_MODE).await?;
+        match &new.source {
+            None => _ = mkdir(draft, DEFAULT_MODE).await?,
+            Some(Source::Snapshot(from, name)) => self.copy(from, name, draft).await?,
+            Some(Source::Volume(from)) => {
+                let name = hashed_name("clone-", &json);
+                self.copy_live(from, &name, draft).await?;
+            }
+        }
+        let Parameters { mut attrs, policy } = new.parameters;
         attrs.xattrs = Some(Box::new(XattrChange::Set {
             name: ORIGIN_XATTR.into(),
             value: json.into(),
         }));
-        fs.set_attrs(&hidden, attrs, IDS).await.map_err(status_of)?;
+        fs.set_attrs(draft, attrs, IDS).await.map_err(status_of)?;
         if policy != Policy::default() {
-            fs.set_policy(&hidden, policy, false, IDS)
-                .await
-                .map_err(status_of)?;
+            let set = fs.set_policy(draft, policy, false, IDS).await;
+            set.map_err(status_of)?;
         }
-        self.set_capacity(&hidden, bytes).await?;
-        let renamed = fs.rename(&hidden, dir, Replacement::Never, IDS).await;
+        let limits = Quota {
+            bytes: Some(new.bytes),
+            entries: Some(entries_for(new.bytes)),
+        };
+        self.set_limits(draft, limits).await?;
+        let renamed = fs.rename(draft, new.dir, Replacement::Never, IDS).await;
         renamed.map(drop).map_err(status_of)
     }
 
-    pub(super) async fn set_capacity(&self, dir: &DfsPath, bytes: u64) -> Reply<()> {
+    pub(super) async fn set_limits(&self, dir: &DfsPath, limits: Quota) -> Reply<()> {
         let change = QuotaChange {
-            bytes: Some(Some(bytes)),
-            entries: None,
+            bytes: Some(limits.bytes),
+            entries: Some(limits.entries),
         };
-        let set = self
-            .client
-            .fs()
-            .set_quota(QuotaSubject::Dir(dir.clone()), change, IDS);
-        set.await.map(drop).map_err(status_of)
+        let subject = QuotaSubject::Dir(dir.clone());
+        let set = self.client.fs().set_quota(subject, change, IDS).await;
+        set.map(drop).map_err(status_of)
     }
 
     /// Copies a volume through a temporary snapshot, so that the copy is of one point in time.
@@ -184,7 +217,8 @@ impl Controller {
         copied.and(removed.map(drop).map_err(status_of))
     }
 
-    /// Copies a snapshot by reference, unless an earlier call has done so.
+    /// Copies a snapshot by reference, unless an earlier call has done so. Without versioning, a copy gets its
+    /// name last.
     async fn copy(&self, from: &DfsPath, name: &Name, to: &DfsPath) -> Reply<()> {
         if if_found(self.stat_dir(to).await)?.is_some() {
             return Ok(());

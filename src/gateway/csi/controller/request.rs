@@ -11,6 +11,15 @@ use tonic::Status;
 /// Starts the parameters that the sidecars of Kubernetes add.
 const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 
+/// A volume may have an entry for each block of a local file system, which bounds its metadata.
+const BYTES_PER_ENTRY: u64 = 4_096;
+const ENTRIES_MIN: u64 = 1_024;
+
+/// Returns the limit of entries for a volume of this size.
+pub(super) fn entries_for(bytes: u64) -> u64 {
+    ENTRIES_MIN.max(bytes / BYTES_PER_ENTRY)
+}
+
 /// Returns the parameters that the author of a class has written.
 pub(super) fn own_parameters(mut all: Map) -> Map {
     all.retain(|name, _| !name.starts_with(SIDECAR_PREFIX));

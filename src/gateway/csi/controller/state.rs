@@ -4,7 +4,7 @@ use super::layout::Layout;
 use crate::claims::Claims;
 use crate::messages::common::Map;
 use crate::status::{Reply, status_of};
-use dfs_client::types::{DfsPath, ReadLevel};
+use dfs_client::types::{DfsPath, Quota, ReadLevel};
 use dfs_client::{Client, Code, DirInfo, EntryInfo, Error, QuotaSubject, Reason};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -68,12 +68,12 @@ impl Controller {
         Ok(origin.filter(|it| self.layout.dir_for(&it.name).is_ok_and(|own| own == *dir)))
     }
 
-    /// Returns the limit in bytes of a directory's own quota.
-    pub(super) async fn capacity_of(&self, dir: &DfsPath) -> Reply<Option<u64>> {
+    /// Returns the limits of a directory's own quota.
+    pub(super) async fn limits_of(&self, dir: &DfsPath) -> Reply<Quota> {
         let quotas = self.client.fs().quotas(dir).await.map_err(status_of)?;
         let subject = QuotaSubject::Dir(dir.clone());
         let own = quotas.iter().find(|quota| quota.subject == subject);
-        Ok(own.and_then(|quota| quota.limits.bytes))
+        Ok(own.map(|quota| quota.limits).unwrap_or_default())
     }
 }
 

@@ -1,7 +1,7 @@
 //! The calls about existing volumes.
 
 use super::layout::parse_id;
-use super::request::{Page, Parameters, Sizes, ensure_supported};
+use super::request::{Page, Parameters, Sizes, ensure_supported, entries_for};
 use super::state::{Controller, if_found};
 use crate::access::Access;
 use crate::attachment::{PublishContext, key_of_node};
@@ -11,9 +11,9 @@ use crate::messages::controller::{
     Unpublish, Validate, Validated, Volume, VolumePage,
 };
 use crate::status::{Reply, missing, required, signed, status_of};
-use dfs_client::types::DfsPath;
+use dfs_client::types::{DfsPath, Quota};
 use dfs_client::volume::NewAttachment;
-use dfs_client::{Detail, Error, OpIds, QuotaSubject, admin};
+use dfs_client::{Detail, Error, OpIds, QuotaSubject, admin, host_key_text};
 use tonic::Status;
 
 impl Controller {
@@ -24,6 +24,8 @@ impl Controller {
         };
         let _claim = self.claims.claim(dir.as_str())?;
         let Some(origin) = if_found(self.origin_of(&dir).await)? else {
+            // An attachment names a path, and would open the next volume that gets it.
+            self.detach(dir, None).await?;
             return Ok(Empty {});
         };
         if origin.is_none() {
@@ -37,8 +39,17 @@ impl Controller {
             .ensure_none_in(&dir)
             .await
             .map_err(status_of)?;
-        // An attachment names a path, and would open the next volume that gets it.
-        self.detach(dir.clone(), None).await?;
+        let attached = self
+            .client
+            .admin()
+            .call(admin::Attachments(dir.clone()))
+            .await;
+        if let Some(attachment) = attached.map_err(status_of)?.first() {
+            let host = host_key_text(&attachment.host);
+            return Err(Status::failed_precondition(format!(
+                "{dir}: it is still attached to the host with the key {host}"
+            )));
+        }
         let log = |error: &Error| tracing::warn!("{error}");
         let removed = self
             .client
@@ -104,10 +115,16 @@ impl Controller {
         }
         let dir = self.layout.volume(&request.volume_id)?;
         let _claim = self.claims.claim(dir.as_str())?;
-        self.stat_dir(&dir).await?;
-        let present = self.capacity_of(&dir).await?.unwrap_or(wanted);
+        let is_own = self.origin_of(&dir).await?.is_some();
+        let limits = self.limits_of(&dir).await?;
+        // A mirror has the volumes without their quotas.
+        let present = limits.bytes.unwrap_or(if is_own { 0 } else { wanted });
         if present < wanted {
-            self.set_capacity(&dir, wanted).await?;
+            let raised = Quota {
+                bytes: Some(wanted),
+                entries: limits.entries.max(is_own.then(|| entries_for(wanted))),
+            };
+            self.set_limits(&dir, raised).await?;
         } else if !sizes.contains(present) {
             return Err(Status::out_of_range(format!(
                 "{dir}: it has {present} bytes, and cannot shrink"

@@ -15,6 +15,7 @@ messages! {
     }
     Publish {
         volume_id: String = [string, tag = "1"],
+        publish_context: Map = [btree_map = "string, string", tag = "2"],
         staging_target_path: String = [string, tag = "3"],
         target_path: String = [string, tag = "4"],
         volume_capability: Option<VolumeCapability> = [message, optional, tag = "5"],

@@ -76,19 +76,25 @@ impl Node {
             first_ca,
         });
         create_dir(&files.dir)?;
-        // The mount may have renewed the certificate of the same attachment.
-        let stored = Identity::load(&files.identity);
-        if !stored.is_ok_and(|stored| stored.is_same_user(&identity).unwrap_or(false)) {
-            self.stop(&mut volume)?;
-            volume.first_ca = first_ca;
-            identity.save(&files.identity).map_err(status_of)?;
-        }
+        self.use_identity(&mut volume, &identity)?;
         let mounted = create_dir(&volume.staging).and_then(|()| self.ensure_mounted(&mut volume));
         if mounted.is_err() && is_new && self.stop(&mut volume).is_ok() {
             // Kubernetes does not unstage after a final error.
             self.forget(&files, &volume)?;
         }
         mounted.map(|_| Empty {})
+    }
+
+    /// Stores the identity of a new attachment, and stops the mount of the former one.
+    fn use_identity(&self, volume: &mut Volume, identity: &Identity) -> Reply<()> {
+        let path = self.files(&volume.id).identity;
+        // The mount may have renewed the certificate of the same attachment.
+        if Identity::load(&path).is_ok_and(|it| it.is_same_user(identity).unwrap_or(false)) {
+            return Ok(());
+        }
+        self.stop(volume)?;
+        volume.first_ca = identity.issuer().map_err(status_of)?;
+        identity.save(&path).map_err(status_of)
     }
 
     fn identity_of(&self, id: &str, issued: VolumeCertificate) -> Reply<Identity> {
@@ -166,6 +172,9 @@ impl Node {
         if present.is_some_and(|it| !it.is_of(id) || volume.targets.get(&point) != Some(&target)) {
             return Err(occupied(&point));
         }
+        // kubelet does not stage a volume again after it was detached by force and attached a second time.
+        let issued = PublishContext::parse(&request.publish_context)?.issued;
+        self.use_identity(&mut volume, &self.identity_of(id, issued)?)?;
         let live = self.ensure_mounted(&mut volume)?;
         if present.is_none() {
             volume.targets.insert(point.clone(), target);

@@ -17,6 +17,8 @@ use tonic::{Code, Status};
 
 /// Threads of a mount's runtime. The default of one for each processor costs an idle volume memory.
 const WORKER_THREADS: &str = "2";
+/// What the rescue copies of a volume may take on the host. A pod can cause them at will.
+const CONFLICTS_SIZE: &str = "1GiB";
 /// How much of the log of a failed start is read.
 const ERROR_BYTES_MAX: u64 = 4_096;
 
@@ -56,6 +58,7 @@ impl Program {
         command.arg("--identity").arg(&files.identity);
         command.arg("--log-file").arg(&files.log);
         command.arg("--conflicts-dir").arg(&files.conflicts);
+        command.args(["--conflicts-size", CONFLICTS_SIZE]);
         command.arg("--").arg(&volume.id).arg(&volume.staging);
         command
             .env_clear()

@@ -4,7 +4,7 @@
 //! STATE/volumes/HASH/volume.json    the `Volume`
 //!                    identity.dfs   its certificate, with a private key
 //!                    mount.log
-//! STATE/conflicts/HASH/UID/         rescue copies; the plugin never removes them
+//! STATE/conflicts/HASH/0/           rescue copies; the plugin never removes them
 //! ```
 
 use crate::access::Access;

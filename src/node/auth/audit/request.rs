@@ -431,6 +431,7 @@ fn administration(request: &AdminRequest) -> Action {
             json!({"webhook": it.name, "origin": it.origin()}),
         ),
         R::RemoveWebhook(name) => act("webhook rm", json!({"webhook": name})),
+        R::Attachments(dir) => named("volume ls").at(dir),
         R::AttachVolume(new) => {
             let args = json!({"host": host_key_text(&new.host), "read_only": new.is_read_only});
             act("volume attach", args).at(&new.dir)

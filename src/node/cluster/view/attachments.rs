@@ -1,6 +1,6 @@
 //! Pure: finds the attachments of a cluster view by their uids.
 
-use dfs_core::types::Uid;
+use dfs_core::types::{DfsPath, Uid};
 use dfs_proto::ClusterView;
 use dfs_proto::volume::{Attachment, Attachments, NextAttachment};
 use std::collections::BTreeMap;
@@ -30,6 +30,11 @@ impl AttachmentIndex {
 
     pub fn get(&self, uid: Uid) -> Option<&Arc<Attachment>> {
         self.by_uid.get(&uid)
+    }
+
+    pub fn of_dir(&self, dir: &DfsPath) -> Vec<Attachment> {
+        let own = self.by_uid.values().filter(|it| it.dir == *dir);
+        own.map(|it| Attachment::clone(it)).collect()
     }
 
     /// Returns whether an attachment is older than the view, and not in force.
