@@ -85,11 +85,16 @@ def _provision(container):
             container.api("DELETE", f"{_VOLUMES}/{name}")
 
 
-def _publish(container, spec):
-    """Returns the status of a VolumeAttachment."""
+def _volume_and_node_id(container, spec):
     volume = container.api("GET", f"{_VOLUMES}/{spec['source']['persistentVolumeName']}")["spec"]
     drivers = container.api("GET", f"{_STORAGE}/csinodes/{spec['nodeName']}")["spec"]["drivers"] or []
     [node_id] = [it["nodeID"] for it in drivers if it["name"] == container.driver]
+    return volume, node_id
+
+
+def _publish(container, spec):
+    """Returns the status of a VolumeAttachment."""
+    volume, node_id = _volume_and_node_id(container, spec)
     try:
         published = container.plugin.ControllerPublishVolume(
             volume_id=volume["csi"]["volumeHandle"],
@@ -105,9 +110,19 @@ def _publish(container, spec):
 def _attach(container):
     path = f"{_STORAGE}/volumeattachments"
     for attachment in container.api("GET", path)["items"]:
-        if attachment["spec"]["attacher"] == container.driver and not attachment["status"]["attached"]:
-            status = _publish(container, attachment["spec"])
-            container.api("PATCH", f"{path}/{attachment['metadata']['name']}/status", {"status": status})
+        metadata, spec = attachment["metadata"], attachment["spec"]
+        own = f"{path}/{metadata['name']}"
+        if spec["attacher"] != container.driver:
+            continue
+        if "deletionTimestamp" in metadata:
+            volume, node_id = _volume_and_node_id(container, spec)
+            container.plugin.ControllerUnpublishVolume(
+                volume_id=volume["csi"]["volumeHandle"], node_id=node_id
+            )
+            container.api("PATCH", own, {"metadata": {"finalizers": None}})
+        elif not attachment["status"]["attached"]:
+            container.api("PATCH", own, {"metadata": {"finalizers": ["attacher.test/detach"]}})
+            container.api("PATCH", f"{own}/status", {"status": _publish(container, spec)})
 
 
 @contextlib.contextmanager
