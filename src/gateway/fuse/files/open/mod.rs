@@ -260,8 +260,9 @@ impl Files {
             self.ensure_writable(&file).await?;
         }
         // Bypass the page cache. Pages are of no use to a descriptor that cannot read, and wrong
-        // for one that appends.
-        let is_uncached = access == libc::O_WRONLY || flags.0 & libc::O_APPEND != 0;
+        // for one that appends. But Linux 6.1 splits each direct write of the NFS server into pages.
+        let is_write_only = access == libc::O_WRONLY && !caller.is_nfsd;
+        let is_uncached = is_write_only || flags.0 & libc::O_APPEND != 0;
         let mut content = file.content.lock().await;
         if can_write {
             content.writer = Some(self.writer_after_open(caller, &file, &content, flags));
