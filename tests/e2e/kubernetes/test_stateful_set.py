@@ -30,7 +30,7 @@ def release(kube):
 def online(release):
     """Returns the online nodes, as the last pod sees them."""
     status = release.json("status", node=-1) or {"nodes": []}
-    return [node for node in status["nodes"] if node["state"] in ("online", "warning", "critical")]
+    return [node for node in status["nodes"] if node["state"] in ("healthy", "warning", "critical")]
 
 
 def test_pods_form_a_cluster_with_their_names_zones_and_addresses(release):
