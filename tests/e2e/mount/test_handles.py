@@ -20,6 +20,7 @@ pytestmark = [
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
+RENAME_EXCHANGE = 2
 # The length and the type of a handle; then FUSE has the halves of the node id, and the generation.
 LAYOUT = struct.Struct("IiIII")
 
@@ -98,8 +99,10 @@ def test_another_machine_finds_all_handles_across_shards_with_one_scan(new_mount
     assert scans(second) == 1
 
 
-@pytest.mark.parametrize("moved", ["", "/f"], ids=["directory", "file"])
-def test_a_scan_finds_a_file_that_keeps_moving(new_mount, b, moved):
+@pytest.mark.parametrize(
+    "moved, flags", [("", 0), ("/f", 0), ("", RENAME_EXCHANGE)], ids=["directory", "file", "exchange"]
+)
+def test_a_scan_finds_a_file_that_keeps_moving(new_mount, b, moved, flags):
     first, second = new_mount("--export"), new_mount("--export")
     for name in ["a/d", *(f"m{n}" for n in range(40)), "z/d"]:
         (b / name).mkdir(parents=True)
@@ -107,7 +110,9 @@ def test_a_scan_finds_a_file_that_keeps_moving(new_mount, b, moved):
     places = [f"{b}/a/d{moved}", f"{b}/z/d{moved}"]
 
     def move():
-        os.rename(*places)
+        # In an exchange, the file is below the target.
+        source, target = map(os.fsencode, reversed(places) if flags else places)
+        checked(LIBC.renameat2(AT_FDCWD, source, AT_FDCWD, target, flags))
         places.reverse()
 
     for _ in range(8):

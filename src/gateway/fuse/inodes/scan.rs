@@ -4,9 +4,9 @@
 use super::export::Export;
 use super::paths::is_stale;
 use super::state::Inodes;
-use dfs_client::types::{DfsPath, FileId, Kind};
+use dfs_client::types::{DfsPath, FileId, Kind, ReadLevel};
 use dfs_client::{
-    Cursor, Error, EventKind, Reason, Result, WalkOptions, WalkStep, Watch, WatchOptions,
+    Cursor, EntryInfo, Error, EventKind, Reason, Result, WalkOptions, WalkStep, Watch, WatchOptions,
 };
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -73,7 +73,7 @@ impl Inodes {
         self.client.fs().watch(root, options).await
     }
 
-    /// Visits what was renamed before `end`. Returns false if a directory had moved on, so that a later
+    /// Visits what was renamed before `end`. Returns false if an entry may have moved on, so that only a later
     /// event names it.
     async fn visit_renames(
         &self,
@@ -82,6 +82,7 @@ impl Inodes {
         end: &Cursor,
     ) -> Result<bool> {
         let mut moved_on = BTreeSet::new();
+        let mut has_exchange = false;
         let mut silence = Duration::ZERO;
         while !has_reached(&watch.cursor(), end) && silence < SILENCE_MAX {
             // The cursor also advances without an event.
@@ -91,9 +92,22 @@ impl Inodes {
             };
             silence = Duration::ZERO;
             let event = event?;
-            let EventKind::Rename { kind, .. } = event.kind else {
+            let EventKind::Rename {
+                from,
+                kind,
+                exchange,
+            } = event.kind
+            else {
                 continue;
             };
+            if exchange {
+                // The event lacks the id of the other entry.
+                has_exchange = true;
+                match self.visit_tree(export, from).await {
+                    Err(error) if is_stale(&error) => {}
+                    visited => visited?,
+                }
+            }
             self.visit(export, event.id, event.path.clone()).await;
             if kind == Kind::Dir {
                 moved_on.remove(&event.id);
@@ -103,7 +117,20 @@ impl Inodes {
                 }
             }
         }
-        Ok(moved_on.is_empty())
+        Ok(moved_on.is_empty() && !has_exchange)
+    }
+
+    async fn visit_tree(&self, export: &Export, path: DfsPath) -> Result<()> {
+        let info = self
+            .client
+            .fs()
+            .stat(&path, ReadLevel::Linearizable)
+            .await?;
+        self.visit(export, info.id(), path.clone()).await;
+        if let EntryInfo::Dir(_) = info {
+            self.walk(export, &path).await?;
+        }
+        Ok(())
     }
 
     async fn visit(&self, export: &Export, id: FileId, path: DfsPath) {
