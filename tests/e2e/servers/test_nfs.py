@@ -109,6 +109,17 @@ def test_files_are_durable_once_they_are_closed(client, top, cluster, remote, el
     assert sh("cat d/f d/large", cwd=elsewhere) == "text\nmore\nnew\n"
 
 
+def test_a_large_write_reaches_the_mount_in_large_requests(site, client, top):
+    def requests():
+        metrics = site.server.call(os.getxattr, EXPORT, "dfs.metrics").decode()
+        return int(metrics.partition('dfs_mount_request_seconds_count{operation="write"} ')[2].split()[0])
+
+    client.sh("echo first >f", top)
+    before = requests()
+    client.sh("dd if=/dev/zero of=large bs=1M count=8 conv=fsync", top)
+    assert requests() - before <= 8 * MIB // (64 << 10)
+
+
 def test_an_open_sees_what_was_appended_or_replaced_elsewhere(client, top, elsewhere):
     (elsewhere / "f").write_text("one\n")
     content = lambda: client.sh("cat f", top, status=None)
