@@ -67,6 +67,7 @@ def test_snapshots_are_restored_and_keep_their_volume(cluster, controller):
     clone = create(controller, "clone", volume_content_source={"volume": {"volume_id": volume}}).volume_id
     assert [cluster.dfs("cat", f"{it}/f").stdout for it in (restored, clone)] == [b"old", b"new"]
     assert code_of(controller.DeleteVolume, volume_id=volume) == "FAILED_PRECONDITION"
+    assert "delete its VolumeSnapshots" in controller.log() and "rm --all" not in controller.log()
     for _ in range(2):
         controller.DeleteSnapshot(snapshot_id=snapshot.snapshot_id)
     for each in (volume, restored, clone):

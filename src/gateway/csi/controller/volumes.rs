@@ -13,7 +13,7 @@ use crate::messages::controller::{
 use crate::status::{Reply, missing, required, signed, status_of};
 use dfs_client::types::{DfsPath, Quota};
 use dfs_client::volume::NewAttachment;
-use dfs_client::{Detail, Error, OpIds, QuotaSubject, admin, host_key_text};
+use dfs_client::{Detail, Error, OpIds, QuotaSubject, Reason, admin, host_key_text};
 use tonic::Status;
 
 impl Controller {
@@ -34,11 +34,15 @@ impl Controller {
             );
             return Err(Status::failed_precondition(why));
         }
-        self.client
-            .snapshots()
-            .ensure_none_in(&dir)
-            .await
-            .map_err(status_of)?;
+        let checked = self.client.snapshots().ensure_none_in(&dir).await;
+        checked.map_err(|mut error| {
+            // The usual hint would remove snapshots that Kubernetes still offers.
+            let hint = "delete its VolumeSnapshots; remove only other snapshots and schedules with `dfs snapshot`";
+            if error.is(Reason::HasSnapshots) {
+                error.hint = Some(hint.to_owned());
+            }
+            status_of(error)
+        })?;
         let attached = self
             .client
             .admin()

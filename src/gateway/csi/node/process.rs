@@ -19,6 +19,8 @@ use tonic::{Code, Status};
 const WORKER_THREADS: &str = "2";
 /// What the rescue copies of a volume may take on the host. A pod can cause them at will.
 const CONFLICTS_SIZE: &str = "1GiB";
+const REATTACH: &str = "its certificate is not valid, as after a missed rotation of the CA; delete its \
+    pods on this host, and create them again once its VolumeAttachment is gone";
 /// How much of the log of a failed start is read.
 const ERROR_BYTES_MAX: u64 = 4_096;
 
@@ -84,10 +86,12 @@ impl Program {
             _ => Code::Internal,
         };
         let why = logged_since(&files.log, log_start).unwrap_or_default();
-        Err(Status::new(
-            code,
-            format!("{}: cannot mount ({status}): {}", volume.id, why.trim()),
-        ))
+        let mut why = why.trim().to_owned();
+        if code == Code::PermissionDenied {
+            why = format!("{REATTACH}. The mount has logged: {why}");
+        }
+        let message = format!("{}: cannot mount ({status}): {why}", volume.id);
+        Err(Status::new(code, message))
     }
 }
 
