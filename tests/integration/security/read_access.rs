@@ -441,6 +441,7 @@ fn account_requests() -> Vec<AdminRequest> {
             host: [1; 32],
             is_read_only: false,
         }),
+        A::Attachments(path("/t")),
         A::DetachVolume {
             dir: path("/t"),
             host: None,
