@@ -6,6 +6,7 @@ import re
 import shutil
 import stat
 import tempfile
+import time
 from collections import Counter
 
 import pytest
@@ -78,6 +79,17 @@ def test_each_writer_leaves_a_version_while_a_reader_has_the_file_open(a, cluste
             with opened(a / "f", os.O_WRONLY | os.O_APPEND) as fd:
                 os.write(fd, b"x")
     assert sorted(version["size"] for version in versions(cluster, f"{remote}/f")) == [1, 2, 3, 4]
+
+
+def test_close_keeps_the_ctime_that_a_program_has_seen(a, b):
+    with opened(a / "f", CREATE) as fd:
+        os.write(fd, b"x")
+        seen = os.fstat(fd).st_ctime_ns
+        until(lambda: time.time_ns() > seen + 2_000_000, "the clock has advanced")
+    assert (a / "f").stat().st_ctime_ns == seen
+    (b / "f").chmod(0o600)
+    with opened(a / "f", os.O_RDONLY) as fd:
+        assert os.fstat(fd).st_ctime_ns == (b / "f").stat().st_ctime_ns > seen
 
 
 def test_attributes_that_the_creator_sets_are_kept_by_its_close(a, b):

@@ -4,4 +4,4 @@ mod ids;
 mod stat;
 
 pub use ids::{Ids, Rights};
-pub use stat::{Stat, device};
+pub use stat::{Stat, device, system_time};

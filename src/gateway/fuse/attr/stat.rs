@@ -256,7 +256,8 @@ pub(super) fn timestamp(time: SystemTime) -> Timestamp {
         .expect("the remainder is less than a second")
 }
 
-fn system_time(time: Timestamp) -> SystemTime {
+/// Converts a time for the kernel.
+pub fn system_time(time: Timestamp) -> SystemTime {
     let seconds = Duration::from_secs(time.seconds().unsigned_abs());
     let whole = if time.seconds() < 0 {
         UNIX_EPOCH.checked_sub(seconds)

@@ -90,7 +90,12 @@ impl Files {
                     descriptor.ensure_current()?;
                 }
             }
-            Ok(self.known_for_reply(&file).await)
+            let known = self.known_for_reply(&file).await;
+            let view = file.view.lock();
+            if view.dirty_since.is_some() {
+                self.inodes.ctimes.lock().show_uncommitted(&known.stat);
+            }
+            Ok(known)
         };
         Some(known.await)
     }
@@ -152,6 +157,7 @@ impl Files {
         if let Err(errno) = caller.ensure_waiting() {
             return Some(Err(errno));
         }
+        self.inodes.ctimes.lock().change_attrs(file.id.get());
         let route = self.route(caller, &file.view.lock(), changes);
         match route {
             Route::Unsent => {}

@@ -193,11 +193,16 @@ impl Files {
         }
         sent?;
 
+        let has_foreign_bytes = content.handle.take_foreign_changes();
         let exact = {
             let mut view = file.view.lock();
             let generation = view.stat.generation;
+            let uncommitted = view.stat.ctime;
             view.dirty_since = None;
             view.load(&content.handle, self.inodes.now());
+            if !has_foreign_bytes {
+                self.inodes.ctimes.lock().commit(uncommitted, &view.stat);
+            }
             // An append lands in whatever generation the file has.
             let has_appended = content.appended_from.is_some() && !content.is_replacing;
             if view.stat.generation != generation && has_appended {
@@ -214,7 +219,7 @@ impl Files {
         content.mark_committed();
         self.inodes.changed(file.id.get(), exact);
         self.inodes.notifier.invalidate_attrs(file.inode);
-        if content.handle.take_foreign_changes() {
+        if has_foreign_bytes {
             self.note_foreign_bytes(file);
         }
         Ok(())

@@ -18,10 +18,12 @@
 //! | `snapshots` | local file ids for everything below `.snap` |
 //! | `cache`, `listings` | attributes and listings, with the times at which they were true |
 //! | `shown` | the permissions against which the kernel checks callers |
+//! | `ctimes` | the ctimes that programs have seen before a commit |
 //! | `recent` | a map that keeps its latest insertions |
 
 mod access;
 mod cache;
+mod ctimes;
 mod export;
 mod fetch;
 mod generations;

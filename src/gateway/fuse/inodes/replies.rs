@@ -3,10 +3,10 @@
 use super::cache::{Known, LookedUp, MAX_AGE};
 use super::state::{Inodes, State};
 use super::table::Place;
-use crate::attr::Stat;
+use crate::attr::{Stat, system_time};
 use crate::kernel::{Attr, Entry};
 use dfs_client::types::{FileId, Kind, Name};
-use fuser::INodeNo;
+use fuser::{FileAttr, INodeNo};
 use std::time::Duration;
 
 impl Inodes {
@@ -18,10 +18,17 @@ impl Inodes {
         self.shown.lock().show(stat, self.start())
     }
 
+    fn file_attr(&self, stat: &Stat) -> FileAttr {
+        FileAttr {
+            ctime: system_time(self.ctimes.lock().get(stat)),
+            ..self.ids.file_attr(stat)
+        }
+    }
+
     /// Returns the reply to a GETATTR or SETATTR. `st_ino` is the file id, whatever the node id.
     pub fn attr(&self, known: &Known) -> Attr {
         self.show_permissions(&known.stat);
-        let attr = self.ids.file_attr(&known.stat);
+        let attr = self.file_attr(&known.stat);
         let ttl = known.ttl;
         Attr { attr, ttl }
     }
@@ -76,7 +83,7 @@ impl Inodes {
     pub fn uncounted_entry(&self, found: &LookedUp) -> Entry {
         let stat = &found.known.stat;
         Entry {
-            attr: self.ids.file_attr(stat),
+            attr: self.file_attr(stat),
             attr_ttl: found.known.ttl,
             entry_ttl: match stat.kind {
                 // Never let the kernel cache the name of a symlink. It follows one without a

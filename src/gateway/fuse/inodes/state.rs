@@ -1,6 +1,7 @@
 //! [`Inodes`]: the inode table and the caches behind one lock, and everything that needs no request.
 
 use super::cache::{Cache, Known, LookedUp, MAX_AGE};
+use super::ctimes::ShownCtimes;
 use super::export::Export;
 use super::generations::Generations;
 use super::listings::{Listed, Page};
@@ -49,6 +50,7 @@ pub struct Inodes {
     pub(super) renames: RwLock<()>,
     pub(super) prefetches: Arc<Semaphore>,
     pub(super) shown: Mutex<ShownPermissions>,
+    pub ctimes: Mutex<ShownCtimes>,
 }
 
 pub(super) struct State {
@@ -136,6 +138,7 @@ impl Inodes {
             renames: RwLock::new(()),
             prefetches: Arc::new(Semaphore::new(PREFETCHES_MAX)),
             shown: Mutex::new(ShownPermissions::new()),
+            ctimes: Mutex::new(ShownCtimes::new()),
         }
     }
 
