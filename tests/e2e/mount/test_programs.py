@@ -91,7 +91,7 @@ def test_git_commits_from_two_mounts(a, b):
 
 
 @pytest.mark.slow
-def test_git_clones_commits_and_collects_a_real_repository(a, b):
+def test_git_clones_commits_and_collects_a_real_repository(a, b, new_mount):
     if not (REPOSITORY / ".git").exists():
         pytest.skip("the sources of dfs are not in a git repository")
     sh(f"git clone -q --no-local {REPOSITORY} clone", a, env=GIT)
@@ -100,8 +100,8 @@ def test_git_clones_commits_and_collects_a_real_repository(a, b):
     changed = "git -c core.trustCtime=false diff-files --name-only"
     assert sh(changed, b / "clone", env=GIT) == ""
     assert sh("git diff-files --name-only", a / "clone", env=GIT) == ""
-    assert sh("git status --porcelain", a / "clone", env=GIT) == ""
-    assert sh("git diff-files --name-only", b / "clone", env=GIT) == ""
+    assert sh("git status --porcelain", b / "clone", env=GIT) == ""
+    assert sh("git diff-files --name-only", new_mount().path / "clone", env=GIT) == ""
 
     script = """
         git checkout -q -b change
