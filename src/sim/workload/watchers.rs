@@ -162,11 +162,16 @@ impl Watcher {
         self.advance(watch.cursor());
         let tree = match self.list(client).await {
             Ok((tree, _)) => tree,
-            // Maintenance may prune an implicit directory during the listing. The watch must show it.
+            // Maintenance may prune an implicit directory during the listing, and a coordinator may finish
+            // a rename whose client has stopped. The watch must show it.
             Err(error) if error.code == Code::NotFound => {
                 while let Ok(event) = timeout(silence, watch.next()).await {
                     let event = event?;
-                    let is_explained = error.path == Some(event.path.to_string());
+                    let gone = match &event.kind {
+                        EventKind::Rename { from, .. } => from,
+                        _ => &event.path,
+                    };
+                    let is_explained = error.path == Some(gone.to_string());
                     self.apply(event);
                     if is_explained {
                         return Ok(Some(error.to_string()));
