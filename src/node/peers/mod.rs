@@ -450,7 +450,7 @@ impl Peers {
         };
         let to = endpoint.resolve(address).await?;
         let mut tls = self.tls.read().clone();
-        if !self.wall_clock.is_known() {
+        if self.wall_clock.is_in_doubt() {
             tls = tls.ignoring_dates();
         }
         let limit = self.with_round_trips(DIAL_TIMEOUT);

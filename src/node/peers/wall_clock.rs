@@ -40,6 +40,8 @@ struct State {
     is_alone: bool,
     /// `None` until this process has learned majority time.
     majority_offset_ms: Option<i64>,
+    /// The uptime at which it was last learned.
+    learned_ms: i64,
     /// See [`ClockReport::is_agreed`].
     is_agreed: bool,
     /// The last time that the previous incarnation saved.
@@ -123,6 +125,13 @@ impl WallClock {
         self.read().majority.is_some()
     }
 
+    /// Returns whether this node must ask for the time before it can check the dates of other nodes. If a wrong
+    /// majority has been corrected, the time that it remembers would keep it from them.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        let is_old = self.uptime_ms() - self.state.lock().learned_ms > REPORT_AGE_MS_MAX;
+        !self.is_known() || is_old && self.error_ms().is_some()
+    }
+
     /// Returns the time by which data may be deleted: the host's clock, if a majority has agreed with it.
     pub(crate) fn confirmed(&self) -> Option<WallTime> {
         let ClockReport {
@@ -158,6 +167,7 @@ impl WallClock {
         {
             let mut state = self.state.lock();
             state.majority_offset_ms = Some(majority.0.saturating_sub(now_ms));
+            state.learned_ms = now_ms;
             state.is_agreed = report.is_agreed;
         }
     }
@@ -189,6 +199,7 @@ impl WallClock {
         let offsets: Vec<i64> = state.samples.values().map(|it| it.offset_ms).collect();
         if let Some(offset_ms) = majority_offset(offsets.clone(), members) {
             state.majority_offset_ms = Some(offset_ms);
+            state.learned_ms = now_ms;
             state.is_agreed = members > 1;
         } else if let Some(saved) = state.saved
             && state.majority_offset_ms.is_none()
@@ -272,6 +283,23 @@ mod tests {
             clock.adopt(response, clock.uptime_ms());
             assert_eq!(clock.confirmed(), expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_majority_time_that_the_own_clock_contradicts_is_in_doubt() {
+        let (env, handles) = dfs_env::sim::env(1);
+        let leader = WallClock::new(&env);
+        leader.set_members(NodeId(1), [NodeId(1)].into());
+        let clock = WallClock::new(&env);
+        assert!(clock.is_in_doubt());
+        handles.clock.skew_wall(HOUR_MS);
+        clock.adopt(leader.read(), clock.uptime_ms());
+        handles.clock.skew_wall(0);
+        assert!(!clock.is_in_doubt());
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        assert!(clock.is_in_doubt());
+        handles.clock.skew_wall(HOUR_MS);
+        assert!(!clock.is_in_doubt());
     }
 
     #[tokio::test(start_paused = true)]
