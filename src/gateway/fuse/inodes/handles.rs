@@ -13,8 +13,8 @@ use std::time::Duration;
 
 /// Paths that are tried for one handle. Each further one needs another rename to have intervened.
 const HINTS_MAX: usize = 8;
-/// How long a thread of the NFS server waits for a scan. The server has few, so its client waits instead.
-const SCAN_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a thread of the NFS server waits for a search. The server has few, so its client waits instead.
+const NFSD_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl Inodes {
     /// Puts a node id into the table, unless it is there.
@@ -24,7 +24,10 @@ impl Inodes {
     /// that is not known yet.
     pub async fn enter_handle(self: &Arc<Self>, inode: u64) -> Result<Held> {
         let id = self.file_id(inode);
-        for _ in 0..HINTS_MAX {
+        // A rename between the search and the check of its result fails an attempt. Under a stream of
+        // renames most attempts fail, and the kernel reports any error to a program as ESTALE.
+        let deadline = self.start() + self.search_timeout();
+        loop {
             let held = self.hold(inode);
             if id == self.root || held.is_held() {
                 return Ok(held);
@@ -39,8 +42,18 @@ impl Inodes {
             if let Some(_attached) = self.attach(id, &path).await? {
                 return Ok(self.hold(inode));
             }
+            if self.start() >= deadline {
+                return Err(keeps_moving());
+            }
         }
-        Err(keeps_moving())
+    }
+
+    fn search_timeout(&self) -> Duration {
+        if Caller::is_nfsd() {
+            NFSD_WAIT_MAX
+        } else {
+            self.options.timeout
+        }
     }
 
     /// Finds a file from the paths that the index and the scans have for it.
@@ -48,11 +61,7 @@ impl Inodes {
         let Some(export) = &self.export else {
             return Ok(Located::Unknown);
         };
-        let wait = if Caller::is_nfsd() {
-            SCAN_WAIT_MAX
-        } else {
-            self.options.timeout
-        };
+        let wait = self.search_timeout();
         let mut tried = Vec::new();
         while tried.len() < HINTS_MAX {
             let hint = tokio::time::timeout(wait, self.next_hint(export, id, &tried)).await;
