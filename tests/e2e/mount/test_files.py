@@ -92,6 +92,15 @@ def test_close_keeps_the_ctime_that_a_program_has_seen(a, b):
         assert os.fstat(fd).st_ctime_ns == (b / "f").stat().st_ctime_ns > seen
 
 
+def test_a_kept_ctime_hides_no_change_from_another_mount(a, b):
+    (a / "f").write_text("old")
+    with opened(a / "f", os.O_WRONLY) as fd:
+        os.write(fd, b"new")
+        seen = os.fstat(fd).st_ctime_ns
+        os.setxattr(b / "f", "user.note", b"x")
+    until(lambda: (a / "f").stat().st_ctime_ns == (b / "f").stat().st_ctime_ns > seen, "a new ctime")
+
+
 def test_attributes_that_the_creator_sets_are_kept_by_its_close(a, b):
     with opened(a / "f", CREATE, 0o600) as fd:
         os.write(fd, b"x")

@@ -200,7 +200,9 @@ impl Files {
             let uncommitted = view.stat.ctime;
             view.dirty_since = None;
             view.load(&content.handle, self.inodes.now());
-            if !has_foreign_bytes {
+            // A change of attributes alone does not show whether the version is still the newest.
+            let has_new_version = content.handle.etag() != base;
+            if has_new_version && !has_foreign_bytes {
                 self.inodes.ctimes.lock().commit(uncommitted, &view.stat);
             }
             // An append lands in whatever generation the file has.
@@ -208,9 +210,7 @@ impl Files {
             if view.stat.generation != generation && has_appended {
                 view.leave_generation();
             }
-            // A change of attributes alone does not show whether the version is still the newest.
-            let is_exact =
-                content.handle.etag() != base && content.is_unsaved && view.checked.is_some();
+            let is_exact = has_new_version && content.is_unsaved && view.checked.is_some();
             is_exact.then(|| {
                 view.confirm(started);
                 view.stat.clone()

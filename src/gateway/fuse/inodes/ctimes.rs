@@ -5,13 +5,43 @@
 
 use super::recent::Recent;
 use crate::attr::Stat;
-use dfs_client::types::{FileId, Timestamp};
+use dfs_client::access::Acl;
+use dfs_client::types::{BlobId, FileId, Gid, Timestamp, Uid};
 
 /// Files whose ctimes are kept at least. Any other has that of its commit, as on all other mounts.
 const FILES: usize = 32_768;
 
-/// For each file, the ctime that was shown, and that of the commit for which it stands.
-pub struct ShownCtimes(Recent<FileId, (Timestamp, Option<Timestamp>)>);
+/// The ctimes that programs have seen on files with uncommitted changes.
+pub struct ShownCtimes(Recent<FileId, Shown>);
+
+struct Shown {
+    ctime: Timestamp,
+    /// The ctime of the commit for which it stands.
+    stored: Option<Timestamp>,
+    attrs: OtherAttrs,
+}
+
+/// What another client can change without a conflict with the commit. The ctime must reveal that.
+#[derive(PartialEq)]
+struct OtherAttrs {
+    mode: u16,
+    owner: (Uid, Gid),
+    nlink: u32,
+    acl: Option<Acl>,
+    xattrs: Option<BlobId>,
+}
+
+impl OtherAttrs {
+    fn of(stat: &Stat) -> OtherAttrs {
+        OtherAttrs {
+            mode: stat.mode,
+            owner: (stat.uid, stat.gid),
+            nlink: stat.nlink,
+            acl: stat.acls.access.clone(),
+            xattrs: stat.xattrs,
+        }
+    }
+}
 
 impl ShownCtimes {
     pub fn new() -> ShownCtimes {
@@ -20,7 +50,12 @@ impl ShownCtimes {
 
     /// Records that a program sees a file with uncommitted changes.
     pub fn show_uncommitted(&mut self, stat: &Stat) {
-        self.0.insert(stat.id, (stat.ctime, None));
+        let shown = Shown {
+            ctime: stat.ctime,
+            stored: None,
+            attrs: OtherAttrs::of(stat),
+        };
+        self.0.insert(stat.id, shown);
     }
 
     /// Records a change of attributes. The kernel reads them before some, with no program looking.
@@ -30,17 +65,21 @@ impl ShownCtimes {
 
     /// Records that a commit has stored a file just as it was with the ctime `uncommitted`.
     pub fn commit(&mut self, uncommitted: Timestamp, stat: &Stat) {
-        if let Some((shown, stored @ None)) = self.0.get_mut(&stat.id)
-            && *shown == uncommitted
+        if let Some(shown) = self.0.get_mut(&stat.id)
+            && shown.ctime == uncommitted
         {
-            *stored = Some(stat.ctime);
+            shown.stored.get_or_insert(stat.ctime);
         }
     }
 
     /// Returns the ctime to show.
     pub fn get(&self, stat: &Stat) -> Timestamp {
         match self.0.get(&stat.id) {
-            Some((shown, Some(stored))) if *stored == stat.ctime => *shown,
+            Some(shown)
+                if shown.stored == Some(stat.ctime) && shown.attrs == OtherAttrs::of(stat) =>
+            {
+                shown.ctime
+            }
             _ => stat.ctime,
         }
     }
