@@ -107,9 +107,19 @@ def test_a_volume_limits_its_entries_and_gets_a_lost_quota_back(cluster, control
 
 
 def test_no_volume_is_created_where_names_keep_their_history(cluster, controller, root):
-    cluster.dfs("mkdir", root)
+    cluster.dfs("mkdir", "--mode", "700", root)
     cluster.dfs("policy", "set", root, "--versioning", "enabled")
     assert code_of(create, controller) == "FAILED_PRECONDITION"
+
+
+def test_no_volume_is_created_where_other_users_could_reach_it(cluster, controller, root):
+    cluster.dfs("mkdir", root)
+    assert code_of(create, controller) == "FAILED_PRECONDITION"
+    cluster.dfs("chmod", "700", root)
+    cluster.dfs("chown", "4321", root)
+    assert code_of(create, controller) == "FAILED_PRECONDITION"
+    cluster.dfs("chown", "admin", root)
+    create(controller)
 
 
 def test_a_killed_clone_is_completed_and_a_failed_one_leaves_nothing(cluster, controller, root, tmp_path):

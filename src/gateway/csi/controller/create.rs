@@ -6,7 +6,9 @@ use super::request::{Parameters, Sizes, ensure_supported, entries_for, own_param
 use super::state::{Controller, ORIGIN_XATTR, Origin, if_found};
 use crate::messages::controller::{ContentSource, CreateVolume, OneVolume, Volume};
 use crate::status::{Reply, required, signed, status_of};
-use dfs_client::types::{DfsPath, Name, Policy, Quota, QuotaChange, Replacement, SnapshotOrigin};
+use dfs_client::types::{
+    DfsPath, Name, Policy, Quota, QuotaChange, Replacement, SnapshotOrigin, Uid,
+};
 use dfs_client::{ApplyOptions, Code, Error, OpIds, Progress, QuotaSubject, XattrChange};
 use parking_lot::Mutex;
 use tonic::Status;
@@ -17,6 +19,7 @@ const DEFAULT_BYTES: u64 = 1 << 30;
 const DEFAULT_MODE: u16 = 0o777;
 /// Keeps the ordinary users of the cluster out of all volumes.
 const ROOT_MODE: u16 = 0o700;
+const OTHERS_SEARCH: u16 = 0o001;
 
 const IDS: &OpIds = &OpIds::Automatic;
 
@@ -127,6 +130,14 @@ impl Controller {
         let root = &self.layout.root;
         let created = fs.mkdir(root, ROOT_MODE, true, IDS).await;
         created.map_err(status_of)?;
+        let attrs = self.stat_dir(root).await?.attrs;
+        let is_foreign = ![Uid(0), self.client.who_am_i().user.0].contains(&attrs.uid);
+        if is_foreign || attrs.mode & OTHERS_SEARCH != 0 {
+            return Err(Status::failed_precondition(format!(
+                "{root}: other users could reach the volumes in this directory; \
+                 run `dfs chown admin {root}` and `dfs chmod 700 {root}`"
+            )));
+        }
         // A name keeps its history there, so a new volume could have the files of a deleted one.
         let versioning = self.client.versioning().state(root).await;
         if versioning.map_err(status_of)?.is_some() {
