@@ -92,6 +92,17 @@ def test_close_keeps_the_ctime_that_a_program_has_seen(a, b):
         assert os.fstat(fd).st_ctime_ns == (b / "f").stat().st_ctime_ns > seen
 
 
+def test_a_kept_ctime_outlasts_a_takeover(new_mount):
+    mount = new_mount()
+    with opened(mount.path / "f", CREATE) as fd:
+        os.write(fd, b"x")
+        seen = os.fstat(fd).st_ctime_ns
+        until(lambda: time.time_ns() > seen + 2_000_000, "the clock has advanced")
+    mount.take_over()
+    with opened(mount.path / "f", os.O_RDONLY) as fd:
+        assert os.fstat(fd).st_ctime_ns == seen
+
+
 def test_a_kept_ctime_hides_no_change_from_another_mount(a, b):
     (a / "f").write_text("old")
     with opened(a / "f", os.O_WRONLY) as fd:

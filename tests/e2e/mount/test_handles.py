@@ -18,9 +18,12 @@ pytestmark = [
     pytest.mark.skipif(not IS_HOST, reason="an export needs the pid namespace of the host"),
 ]
 
+KERNEL = tuple(map(int, platform.release().split(".")[:2]))
 LIBC = ctypes.CDLL(None, use_errno=True)
 AT_FDCWD = -100
 RENAME_EXCHANGE = 2
+# Asks for a handle that only identifies a file. Linux has it since 6.5.
+AT_HANDLE_FID = 0x200
 # The length and the type of a handle; then FUSE has the halves of the node id, and the generation.
 LAYOUT = struct.Struct("IiIII")
 
@@ -31,9 +34,9 @@ def checked(result):
     return result
 
 
-def handle_of(path):
+def handle_of(path, flags=0):
     handle = ctypes.create_string_buffer(LAYOUT.pack(12, 0, 0, 0, 0), LAYOUT.size)
-    checked(LIBC.name_to_handle_at(AT_FDCWD, bytes(path), handle, ctypes.byref(ctypes.c_int()), 0))
+    checked(LIBC.name_to_handle_at(AT_FDCWD, bytes(path), handle, ctypes.byref(ctypes.c_int()), flags))
     return handle.raw
 
 
@@ -169,6 +172,19 @@ def test_the_handle_of_a_copy_never_names_its_undeleted_source(new_mount, cluste
     assert (content(mount, source), content(mount, copy)) == ("source", "copy")
 
 
+def test_without_an_export_an_undeleted_source_has_another_handle_than_its_copy(new_mount, cluster, remote):
+    flags = AT_HANDLE_FID if KERNEL >= (6, 9) else 0
+    cluster.dfs("policy", "set", remote, "--versioning", "enabled")
+    mount = new_mount()
+    write(mount.path / "f", "source").rename(write(mount.path / "g", "replaced"))
+    copy = handle_of(mount.path / "g", flags)
+    cluster.dfs("undelete", f"{remote}/f")
+    evict(mount)
+    assert handle_of(mount.path / "f", flags) != copy
+    mount.restart()
+    assert handle_of(mount.path / "f", flags) != copy
+
+
 def test_a_damaged_index_costs_only_a_scan(new_mount):
     mount = new_mount("--export")
     handle = handle_of(write(mount.path / "f", "mine"))
@@ -213,7 +229,7 @@ def test_a_handle_of_another_cluster_is_stale(new_mount, new_cluster):
 
 
 def test_only_an_export_gives_handles_and_it_never_writes_behind(new_mount, a):
-    if tuple(map(int, platform.release().split(".")[:2])) >= (6, 9):
+    if KERNEL >= (6, 9):
         assert errno_of(handle_of, write(a / "f", "x")) == "EOPNOTSUPP"
     refused = new_mount("--export", "--write-behind", start=False)
     refused.process = refused.spawn()

@@ -515,6 +515,7 @@ def test_a_state_with_an_item_in_each_list_is_restored(new_mount, cluster, remot
         os.pwrite(paged, bytes(2 * MIB), MIB)
         os.ftruncate(paged, MIB + 10)
         os.pwrite(paged, b"in memory", 5)
+        os.fstat(paged)
         next(stack.enter_context(os.scandir(mount.path / ".snap/s")))
         with contextlib.closing(Successor(mount)) as recorder:
             recorder.proceed()

@@ -7,13 +7,16 @@ use super::recent::Recent;
 use crate::attr::Stat;
 use dfs_client::access::Acl;
 use dfs_client::types::{BlobId, FileId, Gid, Timestamp, Uid};
+use serde::{Deserialize, Serialize};
 
 /// Files whose ctimes are kept at least. Any other has that of its commit, as on all other mounts.
 const FILES: usize = 32_768;
 
 /// The ctimes that programs have seen on files with uncommitted changes.
+#[derive(Clone, Serialize, Deserialize)]
 pub struct ShownCtimes(Recent<FileId, Shown>);
 
+#[derive(Clone, Serialize, Deserialize)]
 struct Shown {
     ctime: Timestamp,
     /// The ctime of the commit for which it stands.
@@ -22,7 +25,7 @@ struct Shown {
 }
 
 /// What another client can change without a conflict with the commit. The ctime must reveal that.
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct OtherAttrs {
     mode: u16,
     owner: (Uid, Gid),

@@ -9,29 +9,32 @@ use serde::{Deserialize, Serialize};
 /// The kernel keeps 32 bits of a generation.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Generations {
-    /// That of file ids, which a cluster never uses again. It is equal on all its mounts.
-    of_cluster: u32,
-    /// That of aliases and of the ids below `.snap`, which the next mount gives to other files.
+    /// That of file ids, which a cluster never uses again. It is equal on all its exports. `None`: this
+    /// mount is none, and lends the id of a file to its copy.
+    of_cluster: Option<u32>,
+    /// The base for all other node ids, which can name another file later.
     of_mount: u32,
 }
 
 impl Generations {
-    pub fn new(cluster: ClusterId, random: u64) -> Generations {
+    pub fn new(cluster: ClusterId, is_export: bool, random: u64) -> Generations {
         let [a, b, c, d, ..] = cluster.0;
         Generations {
-            of_cluster: u32::from_le_bytes([a, b, c, d]),
+            of_cluster: is_export.then_some(u32::from_le_bytes([a, b, c, d])),
             of_mount: random as u32,
         }
     }
 
-    /// Returns the generation of a node id whose file has these attributes.
-    pub fn get(self, inode: u64, stat: &Stat) -> u64 {
-        let base = match inode {
+    /// Returns the generation of a node id whose file has these attributes, and this serial in the table.
+    pub fn get(self, inode: u64, stat: &Stat, serial: u32) -> u64 {
+        let base = match self.of_cluster {
             // FUSE demands it.
-            ROOT_INODE => 0,
+            _ if inode == ROOT_INODE => 0,
             // Aliases are beyond the first local id too.
-            _ if is_in_snapshots(FileId(inode)) => self.of_mount,
-            _ => self.of_cluster,
+            Some(_) if is_in_snapshots(FileId(inode)) => self.of_mount,
+            Some(of_cluster) => of_cluster,
+            // The low bits are for the version.
+            None => self.of_mount.wrapping_add(serial.reverse_bits()),
         };
         // The kernel keeps the target of a link until it sees another generation.
         let version = match stat.kind {

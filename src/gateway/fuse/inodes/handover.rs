@@ -1,6 +1,7 @@
 //! Passes to another process what the kernel knows about inodes. Both must have the same clock.
 
 use super::cache::Cache;
+use super::ctimes::ShownCtimes;
 use super::generations::Generations;
 use super::recent::Recent;
 use super::snapshots::LocalIds;
@@ -20,6 +21,7 @@ pub struct SavedInodes {
     links: Recent<FileId, Vec<Name>>,
     local_ids: LocalIds,
     generations: Generations,
+    ctimes: ShownCtimes,
     /// The attributes that the kernel may still use, and when they were true. An open compares the sizes.
     attrs: Vec<(Stat, Duration)>,
     /// The names that the kernel may still use, and those of hard links.
@@ -38,6 +40,7 @@ struct ToldName {
 impl Inodes {
     /// No request may be in flight.
     pub fn save(&self) -> SavedInodes {
+        let ctimes = self.ctimes.lock().clone();
         self.locked(|state, now| {
             let State {
                 table,
@@ -61,6 +64,7 @@ impl Inodes {
                 links: links.clone(),
                 local_ids: local_ids.clone(),
                 generations: *generations,
+                ctimes,
                 attrs: Vec::from_iter(in_use.iter().filter_map(|id| cache.dated_attrs(*id))),
                 names: Vec::from_iter(places.into_iter().filter_map(told)),
             }
@@ -81,6 +85,7 @@ impl Inodes {
                 state.cache.told(told.dir, &told.name, told.id, told.until);
             }
         });
+        *self.ctimes.lock() = saved.ctimes;
         self.shown.lock().forget_all(self.start());
     }
 }

@@ -50,7 +50,8 @@ impl Inodes {
             state.cache.told(dir, name, Some(id), now + entry.entry_ttl);
             has_moved = state.table.place(id) != Some((dir, name));
             let (inode, mut previous) = state.table.enter(id, dir, name);
-            entry.generation = state.generations.get(inode, &found.known.stat);
+            let serial = state.table.serial(id);
+            entry.generation = state.generations.get(inode, &found.known.stat, serial);
             if found.known.stat.is_linked() {
                 let names = state.note_link(id, name);
                 previous.take_if(|former| former.0 == dir && names.contains(&former.1));

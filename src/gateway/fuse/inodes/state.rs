@@ -118,7 +118,11 @@ impl Inodes {
             cache: Cache::new(max_age),
             links: Recent::new(LINKED_FILES),
             local_ids,
-            generations: Generations::new(client.who_am_i().cluster, env.rng.u64()),
+            generations: Generations::new(
+                client.who_am_i().cluster,
+                options.export_dir.is_some(),
+                env.rng.u64(),
+            ),
             root_stat,
             rights_read_at: now,
         };

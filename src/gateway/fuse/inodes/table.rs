@@ -35,6 +35,7 @@ pub(super) struct Table {
     /// The alias that lookups of a file return.
     current: HashMap<FileId, u64>,
     next_alias: u64,
+    next_serial: u32,
     /// The last attributes of removed entries, for `fstat` of a directory or FIFO that is still open.
     removed: HashMap<FileId, Stat>,
     /// Inodes that another client has moved, each with its former path, and the time until which the
@@ -48,6 +49,8 @@ struct Inode {
     name: Name,
     /// The kernel's lookups of all its node ids, its children in this table, and holds.
     references: u64,
+    /// Differs each time that a file enters the table.
+    serial: u32,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -65,6 +68,7 @@ impl Table {
             aliases: HashMap::new(),
             current: HashMap::new(),
             next_alias: FIRST_ALIAS,
+            next_serial: 0,
             removed: HashMap::new(),
             displaced: HashMap::new(),
         }
@@ -89,6 +93,11 @@ impl Table {
         } else {
             self.current.get(&id).copied().unwrap_or(id.0)
         }
+    }
+
+    /// Returns a number that stays the same while the kernel remembers a file, and then changes.
+    pub fn serial(&self, id: FileId) -> u32 {
+        self.inodes.get(&id).map_or(0, |inode| inode.serial)
     }
 
     /// Gives a file a new alias, unless lookups already return another node id than `inode`.
@@ -240,7 +249,9 @@ impl Table {
             parent: if is_known { parent } else { NO_FILE },
             name: name.clone(),
             references: 1,
+            serial: self.next_serial,
         };
+        self.next_serial = self.next_serial.wrapping_add(1);
         self.inodes.insert(id, inode);
         None
     }
