@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 /// The kernel keeps 32 bits of a generation.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Generations {
-    /// That of file ids, which a cluster never uses again. It is equal on all its exports. `None`: this
-    /// mount is none, and lends the id of a file to its copy.
+    /// That of file ids, which a cluster never uses again. It is equal on all its exports. `None`
+    /// without `--export`, where a file that is moved by a copy takes the node id of its source.
     of_cluster: Option<u32>,
     /// The base for all other node ids, which can name another file later.
     of_mount: u32,
