@@ -142,6 +142,15 @@ groups:
           summary: 'The newest backup of {{ or $labels.path (print "shard " $labels.shard) }} is {{ $value | humanizeDuration }} old.'
           runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsbackupold
 
+      - alert: DfsBackupFailing
+        expr: max by (job, shard, path) (dfs_backup_failing_targets) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The latest backup of {{ or $labels.path (print "shard " $labels.shard) }} has failed.'
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsbackupfailing
+
       - alert: DfsMirrorOld
         expr: max by (job, shard, path) (dfs_mirror_age_seconds) > 3600
         for: 5m
@@ -150,3 +159,12 @@ groups:
         annotations:
           summary: 'The newest mirror of {{ or $labels.path (print "shard " $labels.shard) }} is {{ $value | humanizeDuration }} old.'
           runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsmirrorold
+
+      - alert: DfsMirrorFailing
+        expr: max by (job, shard, path) (dfs_mirror_failing_targets) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The latest mirror of {{ or $labels.path (print "shard " $labels.shard) }} has failed.'
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsmirrorfailing

@@ -272,3 +272,35 @@ tests:
             exp_annotations:
               summary: "The newest mirror of shard 2 is 2h 0m 0s old."
               runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsmirrorold
+
+  - name: a failing backup fires without an age
+    interval: 1m
+    input_series:
+      - series: 'dfs_backup_failing_targets{job="dfs",instance="a",shard="2"}'
+        values: '1x70'
+      - series: 'dfs_backup_failing_targets{job="dfs",instance="a",shard="3"}'
+        values: '0x60 1x9'
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: DfsBackupFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: dfs, shard: "2"}
+            exp_annotations:
+              summary: "The latest backup of shard 2 has failed."
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsbackupfailing
+
+  - name: a failing mirror fires without an age
+    interval: 1m
+    input_series:
+      - series: 'dfs_mirror_failing_targets{job="dfs",instance="a",shard="2"}'
+        values: '1x70'
+      - series: 'dfs_mirror_failing_targets{job="dfs",instance="a",shard="3"}'
+        values: '0x60 1x9'
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: DfsMirrorFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: dfs, shard: "2"}
+            exp_annotations:
+              summary: "The latest mirror of shard 2 has failed."
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsmirrorfailing

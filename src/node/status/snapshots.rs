@@ -75,7 +75,7 @@ impl SnapshotVitalsWorker {
                 let vitals = all.entry(shard.id).or_default();
                 vitals.update(&path, listing);
                 for (dir, listing) in monitored {
-                    vitals.add_copies(dir.as_str(), &listing.copies);
+                    vitals.add_copies(dir.as_str(), &listing);
                 }
             }
             _ => drop(all.remove(&shard.id)),

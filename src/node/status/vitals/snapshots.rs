@@ -2,7 +2,7 @@
 
 use dfs_core::config::units::{exact_duration, human_duration};
 use dfs_core::limits::SCHEDULE_OVERDUE_MS;
-use dfs_core::types::{CopyKind, CopyTarget, GroupId, Name, SnapshotId, WallTime};
+use dfs_core::types::{CopyKind, GroupId, Name, SnapshotId, WallTime};
 use dfs_proto::{DirSnapshots, HealthCheck, ScheduleInfo, Severity};
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ pub(crate) struct SnapshotVitals {
     pub schedules: Vec<ScheduleInfo>,
     /// The path, the kind, and the time of the newest state that was copied, for each target.
     pub copies: Vec<(String, CopyKind, WallTime)>,
+    /// The path and the kind, for each target whose latest run has failed.
+    pub failures: Vec<(String, CopyKind)>,
     /// The snapshots that lack one of their shards.
     pub corrupt: Vec<(Name, SnapshotId)>,
 }
@@ -30,15 +32,18 @@ impl SnapshotVitals {
         self.path = if path.is_empty() { "/" } else { path }.to_owned();
         self.newest = all().rfind(|it| !it.temporary).map(|it| it.created);
         self.corrupt.retain(|(_, id)| all().any(|it| it.id == *id));
-        self.schedules = listing.schedules;
         self.copies.clear();
-        self.add_copies(&self.path.clone(), &listing.copies);
+        self.failures.clear();
+        self.add_copies(&self.path.clone(), &listing);
+        self.schedules = listing.schedules;
     }
 
     /// Adds the recorded copies of one directory.
-    pub fn add_copies(&mut self, path: &str, copies: &[(CopyKind, CopyTarget, WallTime)]) {
+    pub fn add_copies(&mut self, path: &str, listing: &DirSnapshots) {
         let with_path = |&(kind, _, as_of)| (path.to_owned(), kind, as_of);
-        self.copies.extend(copies.iter().map(with_path));
+        self.copies.extend(listing.copies.iter().map(with_path));
+        let failures = listing.failures.iter().map(|it| (path.to_owned(), it.0));
+        self.failures.extend(failures);
     }
 
     /// Returns at most one check of each code.
