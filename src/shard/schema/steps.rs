@@ -213,7 +213,8 @@ pub enum RecoveryStep {
     /// Aborts a prepared transaction whose commit may be lost, and moves the entries that it would
     /// have imported to `lost+found`.
     SalvageImports(TxnId),
-    /// Gives new file ids to the entries in these rows, if they still have these ids.
+    /// Gives new file ids to the entries in these rows, if they still have these ids. If an earlier file
+    /// of the name has the id, only the earlier files get new ones.
     Renumber(Vec<(Bytes, FileId)>),
     /// Changes the file id of the shard's root to that of its junction, or of its divided directory.
     RenumberRoot { from: FileId, to: FileId },

@@ -13,6 +13,7 @@ use crate::schema::records::{DirRecord, Entry};
 use crate::state::intents::{AttachState, attach_state};
 use crate::state::subtree::DirRow;
 use crate::state::transactions::is_held;
+use crate::state::versions;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_access::Permissions;
@@ -46,9 +47,9 @@ pub enum Rank {
     /// It is `/`.
     Root,
     InPlace,
-    /// In `lost+found`.
+    /// In `lost+found`, or among the old versions of a file that is in place.
     Salvaged,
-    /// In the trash, or behind a delete marker.
+    /// In the trash, behind a delete marker, or among the old versions of a salvaged file.
     Removed,
     InRemovedShard,
 }
@@ -160,8 +161,7 @@ pub fn surplus<'o>(all: impl IntoIterator<Item = &'o Occurrence>) -> Vec<&'o Occ
 /// `corrupt` for a corrupt record.
 pub fn id_page(view: &dyn KeyspaceRead, from: FileId, max: usize) -> Result<IdPage> {
     let mut page = IdPage::default();
-    visit_entries(view, &mut |_, entry, _| {
-        let id = entry.id();
+    visit_entries(view, &mut |_, id, _, _| {
         if id >= from && page.next.is_none_or(|next| id < next) {
             page.ids.insert(id, page.ids.contains_key(&id));
         }
@@ -181,13 +181,13 @@ pub fn occurrences(view: &dyn KeyspaceRead, ids: &BTreeSet<FileId>) -> Result<Ve
     let shard = batch.header().group;
     let is_frozen = matches!(attach_state(&batch)?, AttachState::Frozen);
     let mut found = Vec::new();
-    visit_entries(view, &mut |key, entry, rank| {
-        if ids.contains(&entry.id()) && found.len() < OCCURRENCES_MAX {
+    visit_entries(view, &mut |key, id, inode, rank| {
+        if ids.contains(&id) && found.len() < OCCURRENCES_MAX {
             found.push(Occurrence {
-                id: entry.id(),
+                id,
                 rank,
                 shard,
-                inode: entry.inode(),
+                inode,
                 key: Bytes::copy_from_slice(key),
                 is_locked: false,
             });
@@ -200,11 +200,32 @@ pub fn occurrences(view: &dyn KeyspaceRead, ids: &BTreeSet<FileId>) -> Result<Ve
     Ok(found)
 }
 
+/// Returns the ids of the earlier files of a name, which its old versions have. Each can become current
+/// again. The versions of one file are consecutive, so those of the entry's own need no reads.
+pub(super) fn earlier_ids(view: &dyn KeyspaceRead, entry: &Entry) -> Result<BTreeSet<FileId>> {
+    let mut ids = BTreeSet::new();
+    if let Entry::File {
+        inode,
+        old_versions,
+        file,
+    } = entry
+    {
+        for number in versions::numbers(*old_versions, file) {
+            let id = versions::old(view, *inode, number)?.file.attrs.id;
+            if id == file.attrs.id {
+                break;
+            }
+            ids.insert(id);
+        }
+    }
+    Ok(ids)
+}
+
 /// Visits once each file and directory that a user can reach or bring back, with the key of its row.
 /// A junction stands for the root of its shard.
 fn visit_entries(
     view: &dyn KeyspaceRead,
-    visit: &mut dyn FnMut(&[u8], &Entry, Rank),
+    visit: &mut dyn FnMut(&[u8], FileId, Inode, Rank),
 ) -> Result<()> {
     let header = read::header(view)?;
     let root = header.root;
@@ -218,8 +239,7 @@ fn visit_entries(
     let record = read::dir_record(view, root)?;
     let above = read::parent_link(view)?.map(|link| link.dirs);
     if above.is_none() {
-        let id = record.attrs.id;
-        visit(&[], &Entry::Dir { inode: root, id }, Rank::Root);
+        visit(&[], record.attrs.id, root, Rank::Root);
     }
     let mut above = above.iter().flatten();
     let rank = if read::is_removed(view)? {
@@ -242,7 +262,14 @@ fn visit_entries(
                     DirRow::Deleted(_) | DirRow::Upload(_) => return Ok(true),
                 };
                 if entry.owns_records() {
-                    visit(key, &entry, rank);
+                    visit(key, entry.id(), entry.inode(), rank);
+                    let lower = match rank {
+                        Rank::InPlace => Rank::Salvaged,
+                        _ => rank.max(Rank::Removed),
+                    };
+                    for id in earlier_ids(view, &entry)? {
+                        visit(key, id, entry.inode(), lower);
+                    }
                 }
                 if let Entry::Dir { inode, .. } = entry {
                     let record = read::dir_record(view, inode)?;

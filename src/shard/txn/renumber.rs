@@ -14,6 +14,7 @@ use crate::state::leases::{self, ranges};
 use crate::state::subtree::DirRow;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{checksum, resolve, versions};
+use crate::txn::duplicates::earlier_ids;
 use crate::txn::range_rows;
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
@@ -28,12 +29,19 @@ pub(super) fn rows(
     rows: &[(Bytes, FileId)],
 ) -> StepResult<()> {
     for (key, id) in rows {
-        if let Some(entry) = find(batch, key)?.filter(|entry| entry.id() == *id) {
+        let Some(entry) = find(batch, key)? else {
+            continue;
+        };
+        if entry.id() == *id {
             log(batch, caller)?;
-            renumber(batch, key, &entry)?;
-            if batch.is_slice_used() {
-                break;
-            }
+            let new_id = FileId(batch.next_id()?);
+            renumber(batch, key, &entry, new_id)?;
+        } else if earlier_ids(batch, &entry)?.contains(id) {
+            log(batch, caller)?;
+            renumber(batch, key, &entry, entry.id())?;
+        }
+        if batch.is_slice_used() {
+            break;
         }
     }
     Ok(())
@@ -80,8 +88,8 @@ fn find(batch: &mut WriteBatch<'_>, key: &[u8]) -> Result<Option<Entry>> {
     Ok(entry)
 }
 
-fn renumber(batch: &mut WriteBatch<'_>, key: &Bytes, entry: &Entry) -> StepResult<()> {
-    let id = FileId(batch.next_id()?);
+/// Gives an entry `id`, which may be its present one, and the earlier files of its name new ids.
+fn renumber(batch: &mut WriteBatch<'_>, key: &Bytes, entry: &Entry, id: FileId) -> StepResult<()> {
     match entry {
         Entry::Dir { inode, .. } => {
             let mut record = batch.dir(*inode)?.clone();
@@ -95,7 +103,7 @@ fn renumber(batch: &mut WriteBatch<'_>, key: &Bytes, entry: &Entry) -> StepResul
             file,
         } => {
             // Advisory locks are found by the id.
-            if ranges::find(batch, entry)?.is_some() {
+            if id != entry.id() && ranges::find(batch, entry)?.is_some() {
                 leases::remove(batch, ranges::key_of(entry))?;
             }
             // An earlier file of the name can become current again, so it gets a new id too.

@@ -6,7 +6,7 @@ use crate::schema::steps::RecoveryStep;
 use crate::testing::{admin, hard_link, mkdir, mkdir_all, path, put, remove, rename, undelete};
 use crate::tests::objects::put_object;
 use crate::tests::shards::shard_set::{FIRST, ShardSet};
-use crate::tests::versioning::support::tree;
+use crate::tests::versioning::support::{set_versioning, tree};
 use crate::txn::duplicates::{Comparison, IdPage, Occurrence, id_page, occurrences, surplus};
 use dfs_core::types::Precondition::{Absent, Matches, Supersede};
 use dfs_core::types::Replacement::Never;
@@ -111,7 +111,7 @@ fn the_earlier_files_of_a_versioned_name_get_new_ids_too() {
         set.op(remove("/b/e/f", Removal::File));
     }
     let copy = move_and_salvage(&mut set, "/b/e", "/b/d/e");
-    assert_eq!(make_unique(&mut set), 2);
+    assert_eq!(make_unique(&mut set), 3);
     let ids = |dir: &str| {
         let at = format!("{dir}/f");
         let all = read::versions(&set.state(set.at(&at)), &path(&at)).unwrap();
@@ -119,6 +119,26 @@ fn the_earlier_files_of_a_versioned_name_get_new_ids_too() {
     };
     assert_eq!(ids(&copy).len(), 2);
     assert!(ids(&copy).is_disjoint(&ids("/b/d/e")));
+}
+
+#[test]
+fn a_copy_among_the_old_versions_of_a_later_file_gets_a_new_id() {
+    let mut set = ShardSet::with(&["/d"], &["/s"]);
+    let id = set.op(put("/d/f", "", Absent)).etag.id;
+    let copy = move_and_salvage(&mut set, "/d", "/s/d");
+    let at = format!("{copy}/f");
+    set.op(set_versioning(&copy, Versioning::Enabled));
+    set.op(remove(&at, Removal::File));
+    let later = set.op(put(&at, "", Absent)).etag.id;
+
+    assert_eq!(make_unique(&mut set), 2);
+    assert_eq!(make_unique(&mut set), 0);
+    assert_eq!(id_at(&set, "/s/d/f"), id);
+    assert_eq!(id_at(&set, &at), later);
+    let all = read::versions(&set.state(FIRST), &path(&at)).unwrap();
+    let ids = BTreeSet::from_iter(all.iter().map(|file| file.attrs.id));
+    assert_eq!(ids.len(), 2);
+    assert!(!ids.contains(&id));
 }
 
 #[test]
