@@ -1,7 +1,7 @@
 //! What all steps of an import share, and how they count their results.
 
 use crate::source::Source;
-use dfs_client::types::{DfsPath, Timestamp, WallTime};
+use dfs_client::types::{DfsPath, Timestamp, Uid, WallTime};
 use dfs_client::{Client, Code, Error, MemoryShare, Pacer, Reason, Result, as_conflict, ends_tree};
 use dfs_client::{Progress, SyncOptions, TreeChange, TreeReport};
 use parking_lot::Mutex;
@@ -32,6 +32,8 @@ pub(crate) struct Run<'a> {
     pub(crate) progress: &'a dyn Progress,
     /// When it started, by the cluster's clock. `None`: a dry run has found no target.
     pub(crate) started: Option<WallTime>,
+    /// The users to whom the target may belong, and whose earlier copies are believed.
+    pub(crate) trusted: Vec<Uid>,
     /// Limits the rate of reads from the source.
     pub(crate) pacer: Arc<Pacer>,
     /// Bounds the ranges that have been requested, and are in no chunk yet.

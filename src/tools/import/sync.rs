@@ -63,7 +63,7 @@ pub fn import_objects<'a>(
         ensure_owner(client, target, owner).await?;
         let started = open_target(client, target, options.dry_run).await?;
         // Another user may have been the first to create it.
-        ensure_owner(client, target, owner).await?;
+        let trusted = ensure_owner(client, target, owner).await?;
         let run = Run {
             client,
             source: Arc::new(source),
@@ -71,6 +71,7 @@ pub fn import_objects<'a>(
             options,
             progress,
             started,
+            trusted,
             pacer: Arc::new(Pacer::new(options.window_bytes, options.bytes_per_second)),
             memory: client.memory().add_share("import", options.window_bytes),
             report: Mutex::default(),
@@ -89,7 +90,8 @@ pub fn import_objects<'a>(
 
 /// Checks that the target and its bucket are missing, or belong to the caller, to the first administrator
 /// or to `owner`. Any user can create a bucket, and would be able to read what is imported into it.
-async fn ensure_owner(client: &Client, target: &DfsPath, owner: Option<&str>) -> Result<()> {
+/// Returns those users.
+async fn ensure_owner(client: &Client, target: &DfsPath, owner: Option<&str>) -> Result<Vec<Uid>> {
     let names = client.fs().all_account_names().await?;
     let mut trusted = vec![Uid(0), client.who_am_i().user.0];
     if let Some(owner) = owner {
@@ -114,7 +116,7 @@ async fn ensure_owner(client: &Client, target: &DfsPath, owner: Option<&str>) ->
             return Err(Error::new(Code::Conflict, why).at(path).hint(hint));
         }
     }
-    Ok(())
+    Ok(trusted)
 }
 
 /// Creates the target unless it exists, and returns the cluster's time. `None`: a dry run has found no
@@ -243,7 +245,7 @@ impl Run<'_> {
         };
         let precondition = match found {
             _ if object.is_marker() => return self.sync_marker(&object, &path, found).await,
-            Some(EntryInfo::File(file)) if is_copy(&file, &object) => {
+            Some(EntryInfo::File(file)) if is_copy(&file, &object, &self.trusted) => {
                 return self.sync_metadata(&object, &path, &file).await;
             }
             Some(EntryInfo::File(file)) => {
@@ -323,7 +325,10 @@ impl Item {
     }
 }
 
-/// Any other write to the file drops the record of its source.
-fn is_copy(file: &FileInfo, object: &Listed) -> bool {
-    file.size == object.size && file.attrs.extensions.get() == Some(object.identity())
+/// Any other write to the file drops the record of its source. The record is its writer's claim, so it
+/// counts only if that is a `trusted` user.
+fn is_copy(file: &FileInfo, object: &Listed, trusted: &[Uid]) -> bool {
+    trusted.contains(&file.author)
+        && file.size == object.size
+        && file.attrs.extensions.get() == Some(object.identity())
 }

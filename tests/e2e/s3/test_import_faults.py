@@ -346,6 +346,20 @@ def test_the_bucket_of_another_user_gets_no_object_unless_that_user_is_named(sou
     assert source.sync("--owner", "squatter")["copied"] == 1
 
 
+def test_the_record_of_a_source_counts_only_if_a_trusted_user_has_written_it(source, cluster):
+    source.bucket += "-shared"
+    bucket = f"/s3/{source.bucket}"
+    cluster.dfs("mkdir", "--mode", "777", bucket)
+    # An ETag that is no MD5 lets both contents have the same record.
+    source.etags = {"k": "opaque"}
+    source.objects = {"k": b"forged"}
+    assert source.sync(*cluster.login("forger"))["copied"] == 1
+    source.objects = {"k": b"honest"}
+    assert source.sync()["copied"] == 1
+    assert source.copies() == source.objects
+    assert source.sync()["copied"] == 0
+
+
 def test_bad_arguments_and_a_dry_run_create_nothing(source, cluster, directory):
     source.objects = {"a": b"a"}
     target = f"dfs:{directory}/new"
