@@ -233,6 +233,8 @@ impl Delivery {
     async fn end(&self) -> Result<()> {
         let Subscription { key, epoch, .. } = self.subscription.clone();
         let change = SubscriptionChange::End { key, epoch };
+        // Log first: the dispatcher may drop this task as soon as the change is applied.
+        tracing::warn!(bucket = %self.subscription.path, webhook = self.subscription.key.webhook, "a renamed or removed bucket loses its notification rules; set them again if it is still in use");
         self.host.change(change).await
     }
 

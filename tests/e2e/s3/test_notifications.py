@@ -114,6 +114,15 @@ def test_the_rules_of_a_removed_user_end_with_their_bucket(cluster, receiver):
     until(lambda: f"/s3/{bucket} ".encode() not in cluster.dfs("webhook", "ls").stdout, "the rules are gone")
 
 
+def test_the_end_of_the_rules_of_a_renamed_bucket_is_logged(new_cluster):
+    cluster = new_cluster(1)
+    bucket = cluster.bucket()
+    with Receiver(cluster, "renamed") as receiver:
+        receiver.subscribe(cluster.s3(), bucket)
+        cluster.dfs("mv", f"/s3/{bucket}", f"/s3/{bucket}-new")
+        until(lambda: "loses its notification rules" in cluster.nodes[0].log(), "the node warns")
+
+
 def test_a_webhook_learns_only_what_the_author_of_its_rules_may_list(cluster, receiver):
     key, other = cluster.key(user="events-ann"), cluster.key(user="events-bob")
     bucket, s3 = cluster.bucket(key), cluster.s3(key=key)
