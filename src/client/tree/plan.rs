@@ -3,7 +3,11 @@
 use crate::tree::compare::{have_verified_hashes, is_same_version, may_be_copy};
 use crate::tree::entry::{Place, TreeEntry};
 use crate::tree::keep::{Keep, Verb};
-use dfs_core::types::{Kind, ReadLevel, S3Checksum, Timestamp, Uid};
+use dfs_core::types::{Kind, ReadLevel, S3Checksum, Timestamp, Uid, WallTime};
+use std::time::Duration;
+
+/// The most by which the clock that gives files their times lags: two ticks of a kernel at 100 Hz.
+const FILE_CLOCK_LAG_MS: u64 = 20;
 
 /// How a verb treats its target.
 #[derive(Clone, Copy, Debug)]
@@ -181,4 +185,31 @@ pub(super) fn has_same_time(source: &TreeEntry, target: &TreeEntry) -> bool {
         nanos.div_euclid(step_ns.into())
     };
     steps(source.attrs.mtime) == steps(target.attrs.mtime)
+}
+
+/// Returns for how long another write could still give a local file the same `mtime`. `step_ns` is the known
+/// precision of its times. A time in the future is no write's.
+pub(super) fn rest_of_tick(mtime: Timestamp, step_ns: u32, now: WallTime) -> Duration {
+    // A whole second suggests a file system that stores no more.
+    let guessed_ms = if mtime.nanos() == 0 { 1_000 } else { 1 };
+    let tick_ms = u64::from(step_ns / 1_000_000).max(guessed_ms) + FILE_CLOCK_LAG_MS;
+    let age_ms = u64::try_from(now.0.saturating_sub(mtime.wall_time().0));
+    Duration::from_millis(age_ms.map_or(0, |age_ms| tick_ms.saturating_sub(age_ms)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tick_ends_after_the_precision_of_the_time_and_the_lag_of_the_clock() {
+        let rest_ms = |mtime_ms, step_ns, now_ms| {
+            rest_of_tick(WallTime(mtime_ms).into(), step_ns, WallTime(now_ms)).as_millis()
+        };
+        assert_eq!(rest_ms(4_100, 1, 4_105), 16);
+        assert_eq!(rest_ms(4_100, 1, 4_121), 0);
+        assert_eq!(rest_ms(4_000, 1, 4_500), 520);
+        assert_eq!(rest_ms(4_000, 2_000_000_000, 4_500), 1_520);
+        assert_eq!(rest_ms(9_000, 1, 4_500), 0);
+    }
 }

@@ -374,6 +374,27 @@ async fn a_source_that_vanishes_fails_alone_and_deletes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_write_in_the_tick_in_which_a_file_was_read_is_found_by_the_next_sync() {
+    let node = Node::start();
+    // A file that has another size than the listed one is uploaded on its own.
+    for (name, read, last) in [("f", "bb", "cc"), ("g", "bbb", "ccc")] {
+        let file = node.write(&format!("src/{name}"), b"aa");
+        let write_in_tick = |text: &str| {
+            fs::write(&file, text).unwrap();
+            set_mtime(&file, 7);
+        };
+        let interfere = Interfere(|_, path: &str| {
+            if path == name {
+                write_in_tick(read);
+            }
+        });
+        sync_with(&node, Direction::Push, &interfere).await;
+        write_in_tick(last);
+        assert_eq!(sync(&node, &[], "src", "dfs:/t").json()["copied"], 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_link_that_replaces_a_directory_of_the_source_is_not_followed() {
     let node = Node::start();
     node.write("src/dir/f", b"inside");

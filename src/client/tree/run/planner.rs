@@ -5,7 +5,7 @@ use crate::transfer::report::TreeChange;
 use crate::tree::directory::{Directory, EndedDirs, Item, OpenDir, Scope, update};
 use crate::tree::entry::{Pair, Place};
 use crate::tree::keep::Property;
-use crate::tree::plan::Removals;
+use crate::tree::plan::{Removals, rest_of_tick};
 use crate::tree::run::copier::{Copier, Work};
 use crate::tree::walk::Step;
 use dfs_core::error::{Error, Result};
@@ -112,7 +112,25 @@ impl Copier<'_> {
             }
         }
         self.remove(&removals).await?;
+        self.await_end_of_tick(&files).await;
         Ok(self.work_for(files))
+    }
+
+    /// Waits until any write to these local files changes their listed times. Otherwise a write just after
+    /// a sync has read a file could keep its size and time, and every later sync would skip it.
+    async fn await_end_of_tick(&self, files: &[Item]) {
+        if !self.rules.is_sync() || self.rules.dry_run {
+            return;
+        }
+        let now = self.target_side.env().clock.wall();
+        let rest = files
+            .iter()
+            .filter_map(|item| item.pair.source().as_local())
+            .map(|file| rest_of_tick(file.stat.mtime, file.time_step_ns, now))
+            .max();
+        if let Some(rest) = rest.filter(|it| !it.is_zero()) {
+            tokio::time::sleep(rest).await;
+        }
     }
 
     /// Checks what a copy needs of any entry of the source.

@@ -188,6 +188,7 @@ impl ClusterTarget<'_> {
             Ok(opened) => opened,
             Err(error) => return self.tally.fail_item(item, error),
         };
+        reader.keep_listed_time(local_of(item), &mut target.attrs);
         if self.was_put_earlier(item, &target, &mut source).await? {
             return Ok(());
         }
@@ -428,6 +429,14 @@ impl LocalReader {
         Ok(opened)
     }
 
+    /// Gives the copy of a sync the time that was listed, whose tick has ended. If the file has been
+    /// written since, the next sync compares it again.
+    fn keep_listed_time(&self, file: &LocalPlace, attrs: &mut CopiedAttrs) {
+        if self.checks_identity {
+            attrs.changes.mtime = Some(file.stat.mtime);
+        }
+    }
+
     /// Reads an entry into its write. `None` for a file that must be uploaded on its own: it has
     /// holes, its size is unknown, or that is not the size for which the batch was formed.
     fn read(
@@ -443,6 +452,7 @@ impl LocalReader {
         match self.open(file)? {
             LocalSource::Regular(open) if open.size() == file.stat.size && !open.has_holes() => {
                 target.attrs = self.fidelity.of_open_file(&open)?;
+                self.keep_listed_time(file, &mut target.attrs);
                 let bytes = open.read_all()?;
                 Ok(Some(PendingWrite::embedded(target, precondition, bytes)))
             }
