@@ -1,11 +1,13 @@
 //! Tests of admission: rejecting and disconnecting removed peers, certificate renewal, and
 //! connection limits.
 
+use crate::connection::Connection;
+use crate::endpoint::Endpoint;
 use crate::peer::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE, Peer};
 use crate::server::admission::{AdmissionCheck, AdmissionError, OldestCas};
 use crate::tests::support::{
     Ca, OPTIONS, SERIAL, VALID, WAIT, client, connect, node_peer, pair, server,
-    server_with_admission, server_without_eviction,
+    server_evicting_after, server_with_admission,
 };
 use crate::tls::config::{ClientTls, ServerTls};
 use dfs_core::error::{Code, Reason};
@@ -14,6 +16,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+
+const LONGER_THAN_A_TEST: Duration = Duration::from_secs(3_600);
 
 /// An admission check that rejects the peers that the test has listed.
 #[derive(Default)]
@@ -205,39 +209,48 @@ async fn client_endpoint_has_nothing_to_renew_or_recheck() {
     assert_eq!(client.recheck(), 0);
 }
 
+/// Opens as many connections as one user may have.
+async fn connect_up_to_the_limit(server: &Endpoint, user: &ClientTls) -> Vec<Connection> {
+    let mut open = Vec::new();
+    for _ in 0..OPTIONS.connections_per_user_max() {
+        open.push(connect(server, ALPN_CLIENT, user).await.unwrap());
+    }
+    open
+}
+
+#[tokio::test]
+async fn recently_used_connections_stay_at_the_per_user_limit_and_other_users_connect() {
+    let ca = Ca::new(1);
+    let server = server_evicting_after(&ca.node(1), LONGER_THAN_A_TEST).await;
+    let user = ClientTls::new(&ca.user()).unwrap();
+    let open = connect_up_to_the_limit(&server, &user).await;
+    let error = connect(&server, ALPN_CLIENT, &user).await.unwrap_err();
+    assert!(error.message.contains("too many connections"), "{error}");
+    let bob = ClientTls::new(&ca.issue("user:bob:staff", VALID)).unwrap();
+    let bob = connect(&server, ALPN_CLIENT, &bob).await.unwrap();
+    for connection in open.iter().chain([&bob]) {
+        connection.call(b"x", WAIT).await.unwrap();
+    }
+}
+
 /// A user at the connection limit can connect again, which evicts that user's longest-idle
-/// connection. Other users can connect throughout.
+/// connection, although that of another user has been idle for longer.
 #[tokio::test]
 async fn idle_connection_is_evicted_at_the_per_user_limit() {
     let ca = Ca::new(1);
-    let server = server(&ca.node(1)).await;
-    let endpoint = client().await;
-    let to = server.local_addr();
-    let user = ClientTls::new(&ca.user()).unwrap();
-    let mut open = Vec::new();
-    for _ in 0..OPTIONS.connections_per_user_max() {
-        let connected = endpoint.connect(to, ALPN_CLIENT, &user, WAIT).await;
-        open.push(connected.unwrap());
-    }
-    let error = endpoint.connect(to, ALPN_CLIENT, &user, WAIT).await;
-    let error = error.err().unwrap();
-    assert!(error.message.contains("too many connections"), "{error}");
+    let server = server_evicting_after(&ca.node(1), Duration::ZERO).await;
     let bob = ClientTls::new(&ca.issue("user:bob:staff", VALID)).unwrap();
-    let bob = endpoint.connect(to, ALPN_CLIENT, &bob, WAIT).await.unwrap();
+    let bob = connect(&server, ALPN_CLIENT, &bob).await.unwrap();
+    let user = ClientTls::new(&ca.user()).unwrap();
+    let mut open = connect_up_to_the_limit(&server, &user).await;
     open[0].call(b"x", WAIT).await.unwrap();
-    let another = async {
-        loop {
-            if let Ok(open) = endpoint.connect(to, ALPN_CLIENT, &user, WAIT).await {
-                break open;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let another = tokio::time::timeout(WAIT, another).await.unwrap();
-    another.call(b"x", WAIT).await.unwrap();
-    tokio::time::timeout(WAIT, open[1].closed()).await.unwrap();
-    open[0].call(b"x", WAIT).await.unwrap();
-    bob.call(b"x", WAIT).await.unwrap();
+    let another = connect(&server, ALPN_CLIENT, &user).await.unwrap();
+    let evicted = open.remove(1);
+    let error = tokio::time::timeout(WAIT, evicted.closed()).await.unwrap();
+    assert!(error.message.contains("too many connections"), "{error}");
+    for connection in open.iter().chain([&another, &bob]) {
+        connection.call(b"x", WAIT).await.unwrap();
+    }
 }
 
 /// With all user connections taken, administrators and nodes can still connect, and a user can once
@@ -245,7 +258,7 @@ async fn idle_connection_is_evicted_at_the_per_user_limit() {
 #[tokio::test]
 async fn users_cannot_exhaust_the_connections_of_nodes_and_admins() {
     let ca = Ca::new(1);
-    let server = server_without_eviction(&ca.node(1)).await;
+    let server = server_evicting_after(&ca.node(1), LONGER_THAN_A_TEST).await;
     let endpoint = client().await;
     let to = server.local_addr();
     let users = ["ann", "bob", "eve", "joe"].map(|name| {

@@ -279,11 +279,11 @@ pub async fn server_at(credentials: &Credentials, listen: SocketAddr) -> Result<
     bind(listen, Some(ServerParts::new(tls, Arc::new(Echo)))).await
 }
 
-/// Starts a server that evicts no idle connection, however long a test takes to reach a limit.
-pub async fn server_without_eviction(credentials: &Credentials) -> Endpoint {
+/// Starts a server that evicts, at a limit, a connection that has been idle for this long.
+pub async fn server_evicting_after(credentials: &Credentials, idle: Duration) -> Endpoint {
     let parts = ServerParts::new(ServerTls::new(credentials).unwrap(), Arc::new(Echo));
     let options = EndpointOptions {
-        evict_idle_after: Duration::MAX,
+        evict_idle_after: idle,
         ..OPTIONS
     };
     let bound = Endpoint::bind_with_options(&env(), loopback(), Some(parts), options).await;
