@@ -333,20 +333,22 @@ impl Endpoint {
         let link = self.listener.is_none().then(|| self.link());
         let handshake = client_handshake(connecting, to, tls.is_pinned(), self.stall_timeout, link);
         let timed_out = move |_| {
-            let why = format!("cannot reach {to} (no response within {deadline:.1?})");
-            Error::unavailable(why)
-                .hint("check that the node is running and the address is correct")
+            Error::unavailable(format!(
+                "cannot reach {to} (no response within {deadline:.1?})"
+            ))
         };
         let started = Instant::now();
-        let (connection, first) = timeout(deadline, handshake).await.map_err(timed_out)??;
+        let answered = timeout(deadline, handshake).await.map_err(timed_out)?;
+        let (connection, first) = answered.map_err(error::from_reached_node)?;
         let greeting = timeout(
             deadline.saturating_sub(started.elapsed()),
             send_greeting(first, to),
         );
-        Ok((
-            connection,
-            async move { greeting.await.map_err(timed_out)? },
-        ))
+        let greeting = async move {
+            let greeted = greeting.await.map_err(timed_out).flatten();
+            greeted.map_err(error::from_reached_node)
+        };
+        Ok((connection, greeting))
     }
 
     fn client_config(&self, alpn: &[u8], tls: &ClientTls) -> Result<quinn::ClientConfig> {

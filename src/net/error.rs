@@ -37,6 +37,9 @@ const REASON_BYTES_MAX: usize = 256;
 const WRONG_IDENTITY_HINT: &str = "check the address, or name the right identity with --identity; \
                                    if the cluster's CA was rotated, get a new token";
 
+/// For a node that accepts no connections for now. It may be the only one.
+const LATER_HINT: &str = "try again later, or try another node";
+
 /// Stream reset and stop codes.
 pub(crate) mod abort {
     use quinn::VarInt;
@@ -60,6 +63,20 @@ mod alert {
     /// All alerts that reject a certificate: bad, unsupported, revoked, expired, unknown, unknown
     /// CA, bad signature, missing.
     pub(crate) const CERTIFICATE_ALERTS: [u64; 8] = [42, 43, 44, 45, 46, 48, 51, 116];
+}
+
+/// Returns whether a dial has failed without any response, so that the address or the network may be
+/// at fault. Only such an error comes without a hint: the caller knows whether other nodes respond.
+pub fn is_unanswered(error: &Error) -> bool {
+    error.code == Code::Unavailable && error.reason.is_none() && error.hint.is_none()
+}
+
+/// Keeps the error of a node that has responded from passing for [`is_unanswered`].
+pub fn from_reached_node(error: Error) -> Error {
+    if is_unanswered(&error) {
+        return error.hint("the node has responded, so try again, or see its log");
+    }
+    error
 }
 
 /// Converts a failed or lost connection to `remote` into an error.
@@ -99,8 +116,8 @@ pub(crate) fn from_connection_error(error: &ConnectionError, remote: SocketAddr)
                 Some(why) => unavailable(&why),
                 None => unavailable("the node accepts no new connections"),
             }
-            .hint("try another node"),
-            close::STOPPING => unavailable("the node is stopping").hint("try another node"),
+            .hint(LATER_HINT),
+            close::STOPPING => unavailable("the node is stopping").hint(LATER_HINT),
             close::BUSY => unavailable("the node has too many connections").hint("try again"),
             close::MALFORMED => unavailable("the node did not understand this program")
                 .hint("use the same version of dfs on both sides"),

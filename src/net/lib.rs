@@ -101,6 +101,7 @@ mod tests;
 
 pub use connection::Connection;
 pub use endpoint::Endpoint;
+pub use error::{from_reached_node, is_unanswered};
 pub use link::Link;
 pub use options::{EndpointOptions, transfer_timeout};
 pub use path::{UdpFault, UdpProbe};

@@ -9,6 +9,7 @@ use crate::conn::transport::{Dialled, Transport};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{FeatureLevel, GroupId, NodeId};
+use dfs_net::{from_reached_node, is_unanswered};
 use dfs_proto::call::ClientCall;
 use dfs_proto::call::client::Hello;
 use dfs_proto::{ClientRequest, HelloResponse, RequestHeader};
@@ -216,12 +217,12 @@ impl ConnectionPool {
             // nodes decide.
             Ok(Err(error)) => Err(Error {
                 code: Code::Unavailable,
-                ..error
+                ..self.with_network_hint(node, error)
             }),
             Ok(Ok(conn)) => Ok(conn),
             Err(_) => {
                 let why = format!("cannot reach {} (timed out)", self.name_of(node));
-                Err(self.name_unreachable(node, Error::unavailable(why)))
+                Err(self.with_network_hint(node, name_node(node, Error::unavailable(why))))
             }
         }
     }
@@ -231,13 +232,14 @@ impl ConnectionPool {
         self.state.lock().peers.mark(node, from, to)
     }
 
-    /// Adds the node to the error of a dial to it, and what to check.
-    pub(super) fn name_unreachable(&self, node: NodeId, mut error: Error) -> Error {
-        error.message = format!("node {node}: {}", error.message);
+    /// Adds what to check to the error of a dial, if the node has not responded to it.
+    pub(super) fn with_network_hint(&self, node: NodeId, error: Error) -> Error {
+        if !is_unanswered(&error) {
+            return error;
+        }
         let other = self.state.lock().peers.any_open_conn(Some(node));
-        let is_only_one = other.is_some_and(|it| it.node != node && !it.is_unresponsive());
-        if is_only_one && error.code == Code::Unavailable && error.reason.is_none() {
-            error.hint = Some(ONE_NODE_HINT.into());
+        if other.is_some_and(|it| it.node != node && !it.is_unresponsive()) {
+            return error.hint(ONE_NODE_HINT);
         }
         error.hint(START_HINT)
     }
@@ -295,7 +297,8 @@ impl ConnectionPool {
                         "found node {} at this address, expected node {node}",
                         conn.node
                     );
-                    failures.push((address.to_string(), Error::unavailable(why)));
+                    let hint = "check that the expected node runs, and its --advertise address";
+                    failures.push((address.to_string(), Error::unavailable(why).hint(hint)));
                 }
                 Err(error) => failures.push((address.to_string(), error)),
             }
@@ -305,10 +308,12 @@ impl ConnectionPool {
             [(_, only)] => only.clone(),
             all => Error {
                 message: Vec::from_iter(all.iter().map(|(_, it)| it.message.as_str())).join("; "),
+                // One address that responds shows that the node can be reached.
+                hint: all.iter().find_map(|(_, it)| it.hint.clone()),
                 ..combine_dial_errors(all)
             },
         };
-        Err(self.name_unreachable(node, error))
+        Err(name_node(node, error))
     }
 
     /// Dials one address and exchanges a hello, which travels with the greeting.
@@ -320,7 +325,7 @@ impl ConnectionPool {
         self.first_reads.send(&self.env, &transport);
         let exchanged = try_join(greeting, self.exchange_hello(&*transport, address)).await;
         // A hello has no effect, so its outcome is never unknown.
-        let ((), hello) = exchanged.map_err(Error::without_effect)?;
+        let ((), hello) = exchanged.map_err(|error| from_reached_node(error.without_effect()))?;
         let mut state = self.state.lock();
         let load = state.peers.load_of(hello.node);
         let clock = Arc::clone(&self.env.clock);
@@ -420,8 +425,14 @@ pub(crate) fn decode_hello(reply: &[u8]) -> Result<HelloResponse> {
     Ok(hello)
 }
 
+/// Adds the node to the error of a dial to it.
+pub(super) fn name_node(node: NodeId, mut error: Error) -> Error {
+    error.message = format!("node {node}: {}", error.message);
+    error
+}
+
 fn unknown_address(node: NodeId) -> Error {
-    Error::unavailable(format!("the address of node {node} is not known"))
+    Error::unavailable(format!("the address of node {node} is not known")).hint("try again")
 }
 
 /// Combines the failures of all addresses into one error. It is `denied` if at least half of them
@@ -463,7 +474,14 @@ fn combine_dial_errors(failures: &[(String, Error)]) -> Error {
                     .unwrap_or_else(|| "check --identity, or log in again".into()),
             )
         }
-        _ => Error::unavailable(format!("cannot reach any node ({listed})")).hint(START_HINT),
+        _ => {
+            let error = Error::unavailable(format!("cannot reach any node ({listed})"));
+            if failures.iter().any(|(_, it)| is_unanswered(it)) {
+                return error.hint(START_HINT);
+            }
+            let hint = failures.iter().find_map(|(_, it)| it.hint.clone());
+            error.hint(hint.unwrap_or_else(|| "try again".into()))
+        }
     }
 }
 
@@ -498,6 +516,15 @@ mod tests {
         assert_eq!(code(&one), Code::Unavailable);
         assert_eq!(code(&[timed_out("a:1")]), Code::Unavailable);
         assert_eq!(code(&[]), Code::Unavailable);
+    }
+
+    #[test]
+    fn the_network_is_suspected_only_if_an_address_does_not_respond() {
+        let starting = Error::unavailable("this node is starting").hint("wait");
+        let starting = ("a:1".to_owned(), starting);
+        let hint = |failures: &[(String, Error)]| combine_dial_errors(failures).hint.unwrap();
+        assert_eq!(hint(&[starting.clone(), starting.clone()]), "wait");
+        assert_eq!(hint(&[starting, timed_out("b:1")]), START_HINT);
     }
 
     #[test]

@@ -117,13 +117,15 @@ impl ConnectionPool {
 
     /// Connects to a node. Records a timeout as a failed dial, so that the next check is immediate.
     async fn connect_briefly(&self, node: NodeId) -> Option<Arc<NodeConnection>> {
-        let error = match self.connect_to(node, self.check_timeout()).await {
+        let mut error = match self.connect_to(node, self.check_timeout()).await {
             Ok(conn) => return Some(conn),
             Err(error) => error,
         };
         let now = self.env.clock.now();
         let peers = &mut self.state.lock().peers;
         if peers.may_reach(node, now) {
+            // The hint depends on which other nodes respond when the failure is reported.
+            error.hint = None;
             peers.record_failure(node, now, error);
         }
         None

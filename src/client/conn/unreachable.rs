@@ -3,7 +3,7 @@
 //! Most dials are given up early, because another node will do, and then prove nothing. So such a node
 //! is probed later with the full timeout, and logged once if that fails too.
 
-use crate::conn::dial::DIAL_TIMEOUT;
+use crate::conn::dial::{DIAL_TIMEOUT, name_node};
 use crate::conn::endpoints::HostPort;
 use crate::conn::peers::Reachability;
 use crate::conn::pool::ConnectionPool;
@@ -35,9 +35,14 @@ impl ConnectionPool {
     /// Returns why the presumed leader of a shard is not connected, if the last dial to it has failed.
     pub(crate) fn leader_failure(&self, shard: GroupId) -> Option<Error> {
         let state = self.state.lock();
-        let leader = state.peers.get(state.routes.leader_of(shard)?)?;
-        let (_, error) = leader.last_failure.as_ref()?;
-        leader.open_conn().is_none().then(|| error.clone())
+        let node = state.routes.leader_of(shard)?;
+        let leader = state
+            .peers
+            .get(node)
+            .filter(|it| it.open_conn().is_none())?;
+        let (_, error) = leader.last_failure.clone()?;
+        drop(state);
+        Some(self.with_network_hint(node, error))
     }
 
     /// Starts to probe the nodes that were dialled in vain, although this hello reports them as up.
@@ -57,7 +62,7 @@ impl ConnectionPool {
             return;
         };
         if self.mark(node, Reachability::Probed, Reachability::Logged) {
-            tracing::warn!("{}", self.name_unreachable(node, error));
+            tracing::warn!("{}", self.with_network_hint(node, name_node(node, error)));
         }
     }
 
@@ -112,6 +117,20 @@ mod tests {
         let all = [1, 2, 3].map(NodeId).to_vec();
         let found = client.rpc.pool().find_unreachable(all).await;
         assert!(matches!(found[..], [(NodeId(3), _)]), "{found:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_firewall_is_suspected_of_a_node_that_refuses_the_connection() {
+        let cluster = TestCluster::new(3);
+        let client = cluster.client(None).await;
+        let refusals = [
+            Error::unavailable("this node is starting").hint("wait"),
+            Error::new(Code::Denied, "revoked"),
+        ];
+        for refusal in refusals {
+            let pool = client.rpc.pool();
+            assert_eq!(pool.with_network_hint(NodeId(3), refusal.clone()), refusal);
+        }
     }
 
     #[tokio::test(start_paused = true)]

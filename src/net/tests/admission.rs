@@ -82,6 +82,7 @@ async fn rejected_peer_receives_the_reason() {
         error.message.contains("cut off from the cluster"),
         "{error}"
     );
+    assert!(!crate::is_unanswered(&error), "{error}");
     let anonymous = ClientTls::without_identity(ca.der()).unwrap();
     let error = connect(&server, ALPN_JOIN, &anonymous).await.unwrap_err();
     assert_eq!(error.code, Code::Denied);

@@ -96,6 +96,7 @@ fn a_closed_endpoint_leaves_the_socket_to_its_successor() {
     });
     let error = early.unwrap_err();
     assert!(error.message.contains("no response"), "{error}");
+    assert!(crate::is_unanswered(&error), "{error}");
     of_second
         .block_on(connect(&second, ALPN_CLIENT, &tls))
         .unwrap();

@@ -6,7 +6,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{CaPin, Credentials, SubjectKind};
 use dfs_env::Env;
 use dfs_identity::{JoinToken, KeyRequest};
-use dfs_net::{ALPN_JOIN, ClientTls, Endpoint};
+use dfs_net::{ALPN_JOIN, ClientTls, Endpoint, from_reached_node, is_unanswered};
 use dfs_proto::join_secret::JoinFrame;
 use dfs_proto::{JoinKind, JoinRequest, JoinResponse, Joined};
 use std::net::Ipv6Addr;
@@ -70,6 +70,7 @@ async fn redeem_token(
     };
     let mut failures = Vec::new();
     let mut outcome_unknown = false;
+    let mut has_response = false;
     let mut rounds = 0;
     while rounds == 0 || (!left().is_zero() && (within.is_some() || rounds < ROUNDS)) {
         if rounds > 0 {
@@ -99,6 +100,7 @@ async fn redeem_token(
                 }
                 Err(error) if error.code == Code::Unavailable || error.code.is_retryable() => {
                     outcome_unknown |= error.may_have_happened;
+                    has_response |= !is_unanswered(&error);
                     failures.push(format!("{address}: {}", error.message));
                 }
                 Err(error) => return Err(error),
@@ -113,8 +115,7 @@ async fn redeem_token(
         "no node accepted the join request ({})",
         failures.join("; ")
     ));
-    let check =
-        "check the address, that `dfs serve` is running there, and that UDP traffic reaches it";
+    let check = join_hint(has_response);
     Err(if outcome_unknown {
         error.unknown_outcome().hint(format!(
             "{check}; if the token is already used, create another"
@@ -122,6 +123,15 @@ async fn redeem_token(
     } else {
         error.hint(check)
     })
+}
+
+/// Returns what to do if no node has admitted the caller.
+pub(crate) fn join_hint(has_response: bool) -> &'static str {
+    if has_response {
+        "a node has responded, so try again, or see its log"
+    } else {
+        "check the address, that `dfs serve` is running there, and that UDP traffic reaches it"
+    }
 }
 
 async fn send_join_request(
@@ -138,9 +148,9 @@ async fn send_join_request(
     let connection = endpoint.connect(to, ALPN_JOIN, &tls, within).await?;
     let response = connection.call(frame, within).await;
     connection.close();
-    match codec::decode(&response?)? {
+    match codec::decode(&response.map_err(from_reached_node)?)? {
         JoinResponse::Joined(joined) => Ok(joined),
-        JoinResponse::Failed(error) => Err(error),
+        JoinResponse::Failed(error) => Err(from_reached_node(error)),
     }
 }
 

@@ -468,6 +468,9 @@ impl Peers {
                 code: Code::Unavailable,
                 ..error
             },
+            _ if dfs_net::is_unanswered(&error) => {
+                error.hint("check that the node is running and the address is correct")
+            }
             _ => error,
         })
     }

@@ -55,7 +55,10 @@ pub(super) async fn ask(
                     ..error
                 }
             } else {
-                Error::unavailable(error.message)
+                Error {
+                    hint: error.hint,
+                    ..Error::unavailable(error.message)
+                }
             }
         })?;
     match response {
@@ -63,7 +66,7 @@ pub(super) async fn ask(
             Ok(answer)
         }
         Response::Proved(..) => Err(Error::failed("it did not prove the join secret")),
-        Response::Failed(error) => Err(error),
+        Response::Failed(error) => Err(dfs_net::from_reached_node(error)),
     }
 }
 

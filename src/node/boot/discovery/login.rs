@@ -2,10 +2,11 @@
 
 use super::PAUSE_MAX;
 use super::exchange::ask;
+use crate::auth::enroll::join_hint;
 use dfs_core::error::{Code, Error, Result};
 use dfs_env::Env;
 use dfs_identity::{JoinSecret, JoinToken};
-use dfs_net::Endpoint;
+use dfs_net::{Endpoint, is_unanswered};
 use dfs_proto::join_secret::{Answer, Purpose};
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -25,11 +26,14 @@ pub async fn token_for_secret(
 ) -> Result<JoinToken> {
     let endpoint = Endpoint::bind(env, (Ipv6Addr::UNSPECIFIED, 0).into(), None).await?;
     let mut failures = BTreeMap::new();
+    let mut has_response = false;
     let asking = async {
         loop {
             for address in addresses {
                 let purpose = Purpose::AdminToken(user.to_owned());
-                let why = match ask(&endpoint, address, secret, purpose).await {
+                let answer = ask(&endpoint, address, secret, purpose).await;
+                has_response |= !answer.as_ref().is_err_and(is_unanswered);
+                let why = match answer {
                     Ok(Answer::Token(token)) => return JoinToken::parse(&token),
                     Ok(_) => "it is in no cluster yet".to_owned(),
                     Err(error) if error.code == Code::Unavailable || error.code.is_retryable() => {
@@ -49,7 +53,6 @@ pub async fn token_for_secret(
         if !failures.is_empty() {
             why += &format!(" ({})", Vec::from_iter(failures.into_values()).join("; "));
         }
-        let hint = "check the addresses, that `dfs serve` is running there, and that UDP traffic reaches it";
-        Err(Error::unavailable(why).hint(hint))
+        Err(Error::unavailable(why).hint(join_hint(has_response)))
     })
 }
