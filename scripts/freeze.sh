@@ -12,7 +12,9 @@
 
 need faketime faketime
 need_oidc_provider
-need_e2e_tools
+need_e2e_tools kubernetes
+# The nodes record the paths of their chunk disks, which must not name the user.
+export TMPDIR=/tmp
 set_up none "$1"
 # The nodes must not learn this machine's name.
 unshare=(unshare --uts)

@@ -83,7 +83,7 @@ if [ "$profile" = release ]; then
         groups+=(dataframes)
     fi
 fi
-if is_selected kubernetes; then groups+=(kubernetes); fi
+if is_selected kubernetes || is_selected ops; then groups+=(kubernetes); fi
 if is_selected console; then want_browser; fi
 if is_selected console || is_selected ops || is_selected s3; then need_oidc_provider; fi
 need_e2e_tools "${groups[@]}"

@@ -4,22 +4,31 @@ A cluster is written with a clock far in the future, so none of its certificates
 lifecycle rules is ever due. Its trash, locks and uploads expire by shard time, which stands still meanwhile.
 """
 
+import base64
 import contextlib
 import datetime
 import hashlib
 import json
+import os
 import shutil
 import socket
+import ssl
+import stat
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from unittest import mock
 
 import zstandard
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from google.protobuf.json_format import MessageToDict
 
 from e2e.harness import MIB, REPOSITORY, Cluster, Key, random_bytes, until
 from e2e.harness.node import Node
 from e2e.harness.provider import Provider
+from e2e.kubernetes.csi import Plugin, capability
 
 DIRECTORY = REPOSITORY / "testdata/frozen"
 DAYS_AHEAD = 170 * 365
@@ -36,6 +45,8 @@ VOLATILE = {
     "revision",
     "exact",
     "conversion",
+    "waiting_since",
+    "failure",
 }
 # Directories with a file for each way in which content is stored, and their policies.
 LAYOUTS = {
@@ -44,12 +55,50 @@ LAYOUTS = {
     "coded": ["--ec", "2+1", "--ec-min-size", "128KiB"],
     "paged": ["--chunk-size", "4KiB"],
 }
-DOCUMENTS = ["policy", "lifecycle_configuration", "cors", "tagging"]
+DOCUMENTS = ["policy", "lifecycle_configuration", "cors", "tagging", "notification_configuration"]
+VOLUME = "/volumes/data"
 
 
 def content(size, seed=0):
     """Repeats a short block, so that the archive stays small."""
     return (random_bytes(251, seed) * (size // 251 + 1))[:size]
+
+
+def chunk_disk(cluster, index):
+    return cluster.dir / f"disk{index}"
+
+
+def chunk_flags(cluster, index):
+    """Each node stores chunks in its data directory and on a chunk disk. So some chunks of /paged have all
+    their copies in the one kind of place and some in the other, and no repair can hide a lost kind.
+    """
+    return ["--chunks", cluster.dir / f"node{index}", "--chunks", chunk_disk(cluster, index)]
+
+
+def uses_all_disks(cluster):
+    def is_used(disk):
+        return disk["state"] in ("healthy", "rebalancing") and bool(disk["chunks"])
+
+    return [is_used(disk) for node in cluster.json("disk", "ls") for disk in node["disks"]] == [True] * 6
+
+
+@contextlib.contextmanager
+def csi_controller(cluster):
+    plugin = Plugin(cluster, cluster.dir, "controller")
+    plugin.start()
+    try:
+        yield plugin
+    finally:
+        plugin.stop()
+
+
+def create_volume(controller):
+    return controller.CreateVolume(
+        name=Path(VOLUME).name,
+        capacity_range={"required_bytes": 64 * MIB},
+        volume_capabilities=[capability()],
+        parameters={"compression": "zstd"},
+    ).volume
 
 
 def write_files(cluster):
@@ -85,6 +134,47 @@ def write_files(cluster):
     dfs("put", "-p", "-", "/home/kept", input=content(70_000, 5))
     dfs("snapshot", "create", "/home", "first")
     dfs("put", "--overwrite", "-", "/home/kept", input=b"replaced")
+
+
+def write_links_and_special_files(cluster):
+    tree = cluster.dir / "tree"
+    tree.mkdir()
+    (tree / "one").write_bytes(content(70_000, 8))
+    os.link(tree / "one", tree / "two")
+    os.mkfifo(tree / "fifo")
+    os.mknod(tree / "socket", stat.S_IFSOCK | 0o600)
+    cluster.dfs("put", "-r", "-a", tree, "/special")
+    # Only root could create a device.
+    cluster.dfs("put", "-r", "-a", "/dev/null", "/special/device")
+    entries = {it["name"]: it for it in cluster.json("ls", "/special")["entries"]}
+    assert [entries[name]["kind"] for name in ["fifo", "socket", "device"]] == [
+        "fifo",
+        "socket",
+        "char_device",
+    ]
+    assert entries["two"]["links"] == 2
+
+
+def write_volume(cluster):
+    """Creates a volume with a snapshot, and attaches it to a host whose identity becomes volume.dfs."""
+    key = Ed25519PrivateKey.generate()
+    host = base64.urlsafe_b64encode(key.public_key().public_bytes_raw()).decode().rstrip("=")
+    with csi_controller(cluster) as controller:
+        create_volume(controller)
+        cluster.dfs("put", "-", f"{VOLUME}/file", input=content(70_000, 9))
+        controller.CreateSnapshot(source_volume_id=VOLUME, name="first")
+        context = controller.ControllerPublishVolume(
+            volume_id=VOLUME, node_id=f"host/{host}", volume_capability=capability()
+        ).publish_context
+    # The node plugin would write this file, but needs root and FUSE.
+    identity = tomllib.loads((cluster.dir / "ann.dfs").read_text())
+    identity["user"] = "volume"
+    identity["key"] = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+    for name in ["ca", "certificate"]:
+        identity[name] = ssl.DER_cert_to_PEM_cert(base64.b64decode(context[name]))
+    file = cluster.dir / "volume.dfs"
+    file.touch(0o600)
+    file.write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in identity.items()))
 
 
 def write_accounts(cluster):
@@ -135,6 +225,15 @@ def write_objects(cluster):
     cors = {"AllowedMethods": ["GET"], "AllowedOrigins": ["https://app.test"]}
     s3.put_bucket_cors(**bucket, CORSConfiguration={"CORSRules": [cors]})
     s3.put_bucket_tagging(**bucket, Tagging={"TagSet": [{"Key": "e", "Value": "f"}]})
+    subscription = {
+        "Id": "incoming",
+        "QueueArn": "arn:dfs:sqs::hook:webhook",
+        "Events": ["s3:ObjectCreated:*"],
+        "Filter": {"Key": {"FilterRules": [{"Name": "prefix", "Value": "in/"}]}},
+    }
+    s3.put_bucket_notification_configuration(
+        **bucket, NotificationConfiguration={"QueueConfigurations": [subscription]}
+    )
     cluster.dfs("bucket", "create", "--object-lock", "locked")
     cluster.dfs("put", "-", "/s3/locked/record", input=b"record")
     cluster.dfs("retention", "set", "/s3/locked/record", "--for", "365d", "--mode", "compliance")
@@ -188,10 +287,16 @@ def observe(cluster):
     reads = [f"cat /{name}/*0" for name in LAYOUTS]
     reads += ["cat /plain/copy /plain/joined /plain/moved /ranges/* /home/.snap/first/kept"]
     reads += [f"cat --version {number} /plain/versions" for number in range(1, 5)]
-    reads += ["xattr get /plain/100 user.reviewer"]
+    reads += ["xattr get /plain/100 user.reviewer", "cat /special/one /special/two"]
+    reads += [f"cat {VOLUME}/.snap/csi-first/file"]
     seen |= {read: hashlib.sha256(cluster.dfs(*read.split()).stdout).hexdigest() for read in reads}
     seen["shards"] = sorted(shard["prefix"] for shard in cluster.json("shard", "ls"))
     seen["whoami"] = stable(cluster.json("--identity", cluster.dir / "ann.dfs", "whoami"))["user"]
+    attached = cluster.dfs("--identity", cluster.dir / "volume.dfs", "cat", f"{VOLUME}/file")
+    seen["attached volume"] = hashlib.sha256(attached.stdout).hexdigest()
+    with csi_controller(cluster) as controller:
+        seen["volumes"] = MessageToDict(controller.ListVolumes())
+        seen["volume snapshots"] = MessageToDict(controller.ListSnapshots())
 
     def call(name, **arguments):
         response = getattr(cluster.s3(), name)(Bucket="objects", **arguments)
@@ -232,7 +337,8 @@ def thawed(binary, archive):
         subprocess.run(["tar", "-x", "--no-same-owner", "-C", cluster.dir], input=files, check=True)
         recorded = json.loads((cluster.dir / "recorded.json").read_text())
         cluster.admin_key = Key(*recorded["key"])
-        cluster.nodes = [Node(cluster, index, env=NODE_ENV) for index in range(3)]
+        # The flags tell each node that its disk is now mounted elsewhere.
+        cluster.nodes = [Node(cluster, index, chunk_flags(cluster, index), NODE_ENV) for index in range(3)]
         addresses = ",".join(node.listen for node in cluster.nodes)
         for node in cluster.nodes:
             node.start("--join", addresses, wait=False)
@@ -248,22 +354,26 @@ def write_cluster(cluster):
     prefix = Path(shutil.which("faketime")).resolve().parents[1]
     library = next(prefix.glob("lib*/**/faketime/libfaketimeMT.so.1"))
     cluster.env |= {"LD_PRELOAD": str(library), "FAKETIME": f"+{DAYS_AHEAD}d", "DONT_FAKE_MONOTONIC": "1"}
-    for name in "abc":
-        cluster.add_node(args=["--name", name, "--zone", name, "--capacity", "1GiB"], env=NODE_ENV)
+    for index, name in enumerate("abc"):
+        args = ["--name", name, "--zone", name, "--capacity", "1GiB", *chunk_flags(cluster, index)]
+        cluster.add_node(args=args, env=NODE_ENV)
     cluster.wait_until_healthy()
     assert cluster.json("stat", "/")["created"] > "2150", "the program must be linked dynamically"
     cluster.admin_key = cluster.key()
-    for write in [write_accounts, write_files, write_objects]:
+    for write in [write_accounts, write_files, write_links_and_special_files, write_volume, write_objects]:
         write(cluster)
     for node in cluster.nodes:
         assert node.stop() == 0
         node.start()
         cluster.wait_until_healthy()
     write_unflushed(cluster)
+    until(lambda: uses_all_disks(cluster), "each disk has chunks")
+    cluster.wait_until_healthy()
+    # The webhook does not exist, so this event waits, and the cluster does not stay healthy.
+    cluster.s3().put_object(Bucket="objects", Key="in/waiting", Body=b"waiting")
     key = cluster.admin_key
     recorded = {"key": [key.access_key, key.secret_key], "seen": observe(cluster)}
     (cluster.dir / "recorded.json").write_text(json.dumps(recorded, indent=1))
-    cluster.wait_until_healthy()
     level = cluster.json("upgrade", "status")["level"]
     for node in cluster.nodes:
         node.kill()
@@ -277,11 +387,13 @@ def freeze(binary):
     with Cluster(binary) as cluster, mock.patch("botocore.auth.get_current_datetime", now):
         level = write_cluster(cluster)
         options = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mtime=@0"]
-        names = ["recorded.json", "ann.dfs", *(node.data.name for node in cluster.nodes)]
-        command = ["tar", "-c", *options, "--exclude=node?/reserve", "--exclude=node?/lock", *names]
+        names = ["recorded.json", "ann.dfs", "volume.dfs"]
+        for node in cluster.nodes:
+            names += [node.data.name, chunk_disk(cluster, node.index).name]
+        options += ["--exclude=node?/reserve", "--exclude=node?/lock", "--exclude=disk?/lock"]
+        command = ["tar", "-c", *options, *names]
         files = subprocess.check_output(command, cwd=cluster.dir)
-        for path in [cluster.dir, REPOSITORY]:
-            assert bytes(path) not in files, f"a file names {path}"
+        assert bytes(REPOSITORY) not in files, f"a file names {REPOSITORY}"
     parameters = zstandard.ZstdCompressionParameters.from_level(19, window_log=27, write_content_size=True)
     packed = zstandard.ZstdCompressor(compression_params=parameters).compress(files)
     assert len(packed) <= ARCHIVE_BYTES_MAX, f"the archive has {len(packed)} bytes"

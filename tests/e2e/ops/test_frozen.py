@@ -5,7 +5,8 @@ import re
 
 import pytest
 
-from e2e.harness import REPOSITORY, golden
+from e2e.harness import REPOSITORY, golden, until
+from e2e.harness.receiver import Receiver
 
 from . import frozen
 
@@ -36,6 +37,34 @@ def test_everything_reads_as_it_was_written_and_can_still_be_changed(thawed):
     cluster.login("new")
     status = cluster.json("upgrade", "status")
     assert {status["level"], *(node["level"] for node in status["nodes"])} == {level}
+
+
+def test_the_chunk_disks_are_used_at_their_new_paths(thawed):
+    cluster, *_ = thawed
+    until(lambda: frozen.uses_all_disks(cluster), "each disk has chunks")
+
+
+def test_the_names_of_a_hard_link_still_change_together(thawed):
+    cluster, *_ = thawed
+    cluster.dfs("chmod", "604", "/special/one")
+    assert cluster.json("stat", "/special/two")["mode"] == "0604"
+
+
+def test_the_volume_is_recognized_and_confines_its_host_until_it_is_detached(thawed):
+    cluster, *_ = thawed
+    host = ["--identity", cluster.dir / "volume.dfs"]
+    cluster.dfs(*host, "put", "-", f"{frozen.VOLUME}/new", input=b"new")
+    cluster.dfs(*host, "cat", "/plain/100", status=5)
+    with frozen.csi_controller(cluster) as controller:
+        assert frozen.create_volume(controller).volume_id == frozen.VOLUME
+        controller.ControllerUnpublishVolume(volume_id=frozen.VOLUME)
+    until(lambda: cluster.dfs(*host, "ls", frozen.VOLUME, status=None).returncode == 5, "the host is denied")
+
+
+def test_the_subscription_delivers_the_event_that_was_waiting(thawed):
+    cluster, *_ = thawed
+    with Receiver(cluster, "hook") as receiver:
+        assert {repr(event) for event in receiver.take(1)} == {"Put in/waiting"}
 
 
 def labels_by_metric(text):
