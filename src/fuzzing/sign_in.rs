@@ -56,6 +56,7 @@ pub(crate) fn sessions() -> Vec<Vec<u8>> {
         },
         policy: Some(SessionPolicy::parse(POLICY, &DfsPath::root()).expect("it is valid")),
         created: WallTime(1),
+        generation: dfs_proto::sign_in::SessionGeneration(2),
     };
     vec![POLICY.into(), codec::encode(&session)]
 }

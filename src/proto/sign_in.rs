@@ -85,6 +85,15 @@ impl Extension for Disabled {
     const TAG: u16 = 112;
 }
 
+/// The field of a user that counts how often the user was enabled again. A session with a lower number has
+/// ended. It is no time, because the clocks of the nodes may differ.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SessionGeneration(pub u64);
+
+impl Extension for SessionGeneration {
+    const TAG: u16 = 115;
+}
+
 /// A user's revoked identities, each with the time by which all its certificates have long expired.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedIdentities(pub Vec<(IdentityId, WallTime)>);
@@ -213,6 +222,8 @@ pub struct Session {
     pub scope: KeyScope,
     pub policy: Option<SessionPolicy>,
     pub created: WallTime,
+    /// That of its user when it was issued.
+    pub generation: SessionGeneration,
 }
 
 /// The credential that a session stands for, and with which it ends.

@@ -11,7 +11,9 @@ use dfs_core::error::{AccessReason, Code, Error, Reason, Result};
 use dfs_core::types::{CaGeneration, DfsPath, SecretKey, WallTime};
 use dfs_identity::session_body;
 use dfs_proto::notification::Subscription;
-use dfs_proto::sign_in::{NewSession, Session, SessionCredentials, SessionSource};
+use dfs_proto::sign_in::{
+    NewSession, Session, SessionCredentials, SessionGeneration, SessionSource,
+};
 use dfs_proto::{AccessKey, KeyActions, KeyScope, key_id};
 use std::sync::Arc;
 
@@ -133,6 +135,7 @@ impl Auth {
             scope,
             policy: new.policy,
             created: self.env.clock.wall(),
+            generation: self.session_generation(user),
         };
         let sealed = cipher.seal_session(&codec::encode(&session));
         Ok(SessionCredentials {
@@ -142,6 +145,14 @@ impl Auth {
             user: session.user,
             expires: session.scope.expires.unwrap_or(WallTime(i64::MAX)),
         })
+    }
+
+    fn session_generation(&self, user: &str) -> SessionGeneration {
+        let view = self.cluster.view();
+        let account = view.cluster.accounts.user(user);
+        account
+            .and_then(|it| it.extensions.get())
+            .unwrap_or_default()
     }
 
     /// Returns the secret of the session with this reference, and the caller that it stands for.
@@ -175,6 +186,12 @@ impl Auth {
             identity: None,
         };
         let mut caller = self.identify_holder(&session.user, Arc::new(key)).await?;
+        // No client has the secret of a node's session.
+        if session.source != SessionSource::Node
+            && session.generation < self.session_generation(&session.user)
+        {
+            return Err(expired());
+        }
         caller.session_policy = session.policy;
         caller.short_lived_until = expires;
         if let SessionSource::Identity(identity) = session.source {

@@ -10,7 +10,7 @@ use crate::records::{USER_GROUPS, UserRecord, encoded, key, user_key};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::AUTOMATIC_ID_MIN;
 use dfs_core::types::{Extensions, Gid, QuotaChange, Uid, WallTime};
-use dfs_proto::sign_in::Disabled;
+use dfs_proto::sign_in::{Disabled, SessionGeneration};
 use dfs_proto::{
     AccessKeys, AccountTable, GroupAccount, HighestRemovedGid, NewUser, RateLimits, UserAccount,
     UserChange, UserInfo,
@@ -121,14 +121,19 @@ impl RootBatch<'_> {
         Ok(Ok(RootOutput::Nothing))
     }
 
-    /// Suspends or resumes a user's credentials, unless the user is the only administrator.
+    /// Suspends or resumes a user's credentials, unless the user is the only administrator. Sessions are not
+    /// resumed, because no administrator could find and revoke a stolen one.
     pub(crate) fn set_user_disabled(&mut self, name: &str, is_disabled: bool) -> CommandResult {
         let Some(mut user) = read::user(self.view, name)?.filter(|it| !it.account.revoked) else {
             let hint = "`dfs user ls` lists them";
             return reject(Code::NotFound, format!("there is no user {name}"), hint);
         };
         if !is_disabled {
-            user.account.extensions.take::<Disabled>();
+            let fields = &mut user.account.extensions;
+            if fields.take::<Disabled>().is_some() {
+                let SessionGeneration(ended) = fields.get().unwrap_or_default();
+                fields.set(&SessionGeneration(ended.saturating_add(1)));
+            }
         } else if let Err(rejection) = self.ensure_other_admin(&user.account)? {
             return Ok(Err(rejection));
         } else {

@@ -95,6 +95,10 @@ def test_a_session_ends_with_its_key_its_user_and_its_time(cluster):
     assert all(failure(it.list_buckets).startswith("InvalidToken") for it in clients)
     assert failure(cluster.s3(key=key).list_buckets).startswith("InvalidAccessKeyId")
     cluster.dfs("user", "enable", "sts-bob")
+    assert all(failure(it.list_buckets).startswith("ExpiredToken") for it in clients)
+    clients = [aws_client(cluster, "s3", assume_role(cluster, key), node) for node in range(3)]
+    # Enabling a user who is not disabled ends no session.
+    cluster.dfs("user", "enable", "sts-bob")
     assert all(it.list_buckets() for it in clients)
     cluster.dfs("key", "rm", "--yes", key.access_key)
     assert all(failure(it.list_buckets).startswith("InvalidToken") for it in clients)
