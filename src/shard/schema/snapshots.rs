@@ -4,6 +4,7 @@
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Header, Inherited, Released};
 use bytes::Bytes;
+use dfs_access::Permissions;
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::types::{
@@ -37,6 +38,15 @@ pub struct SnapshotParent(pub GroupId);
 
 impl Extension for SnapshotParent {
     const TAG: u16 = 89;
+}
+
+/// The extension field of a directory's record in a history row, once a new directory has its inode: what
+/// it permitted in the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastPermissions(pub Permissions);
+
+impl Extension for LastPermissions {
+    const TAG: u16 = 202;
 }
 
 /// The extension field of the header of a shard that has ever had a [`SnapshotRow`].

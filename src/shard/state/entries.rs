@@ -148,6 +148,7 @@ pub(crate) fn recreate_dir(
         retained::give_up_xattrs(batch, xattrs)?;
     }
     let hash = batch.set_dir(inode, Some(record))?;
+    batch.save_last_permissions(inode, (&old.attrs).into())?;
     batch.apply_delta(inode, DirDelta::checksum(hash))
 }
 

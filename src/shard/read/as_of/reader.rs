@@ -191,7 +191,8 @@ impl<'a> SnapshotReader<'a> {
         if !is_held {
             return Ok(None);
         }
-        let Some(mut record) = snapshots::dir_at(&self.view, row.sequence, dir)? else {
+        let saved = snapshots::dir_and_last_permissions(&self.view, row.sequence, dir)?;
+        let Some((mut record, last)) = saved else {
             return Ok(None);
         };
         // Otherwise a policy that was repaired since would keep its bucket from being rolled back.
@@ -218,7 +219,13 @@ impl<'a> SnapshotReader<'a> {
             has_changed,
         };
         // A new directory may have the inode of a hidden one.
-        if let Some((_, now)) = latest.filter(|(id, _)| *id == found.record.attrs.id) {
+        if let Some(permissions) = last {
+            let then = found.record.inherited();
+            found.set_present(Inherited {
+                permissions,
+                ..then
+            });
+        } else if let Some((_, now)) = latest.filter(|(id, _)| *id == found.record.attrs.id) {
             found.set_present(now);
         }
         Ok(Some(found))

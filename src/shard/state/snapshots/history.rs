@@ -9,8 +9,9 @@
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, Inherited, decode};
 use crate::schema::reject::{WALK_MAX, unreachable_dir};
-use crate::schema::snapshots::{Retained, visible_above};
+use crate::schema::snapshots::{LastPermissions, Retained, visible_above};
 use bytes::Bytes;
+use dfs_access::Permissions;
 use dfs_core::error::Result;
 use dfs_core::types::{FileId, Inode, Name};
 use dfs_store::KeyspaceRead;
@@ -56,11 +57,25 @@ pub(crate) fn retained_dir(
 
 /// Returns a directory's record as of a snapshot, including its stats and checksum.
 pub fn dir_at(view: &dyn KeyspaceRead, sequence: u64, dir: Inode) -> Result<Option<DirRecord>> {
+    Ok(dir_and_last_permissions(view, sequence, dir)?.map(|(record, _)| record))
+}
+
+/// Like [`dir_at`], with what the directory permitted in the end if a new one has its inode.
+pub(crate) fn dir_and_last_permissions(
+    view: &dyn KeyspaceRead,
+    sequence: u64,
+    dir: Inode,
+) -> Result<Option<(DirRecord, Option<Permissions>)>> {
     let record = match saved(view, sequence, dir, None)? {
         Some(saved) => Some(saved),
         None => view.get(&keys::dir(dir))?,
     };
-    record.map(|record| decode(&record)).transpose()
+    let Some(record) = record else {
+        return Ok(None);
+    };
+    let mut record: DirRecord = decode(&record)?;
+    let last = record.attrs.extensions.take::<LastPermissions>();
+    Ok(Some((record, last.map(|it| it.0))))
 }
 
 /// Returns an entry as of a snapshot. The old versions that it counts may no longer exist.

@@ -11,6 +11,8 @@ pub(crate) mod retained;
 mod table;
 
 pub use history::{ScanEnd, dir_at, entry_at, holds_dir, scan_entries_at};
-pub(crate) use history::{is_history_needed, is_retained_dir, retained_dir};
+pub(crate) use history::{
+    dir_and_last_permissions, is_history_needed, is_retained_dir, retained_dir,
+};
 pub(crate) use table::sequences;
 pub use table::{find, insert, remove, rows};

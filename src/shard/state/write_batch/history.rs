@@ -6,15 +6,17 @@
 //! 2. A name needs no row while the snapshot shows neither its old entry nor its new one. So files
 //!    that are created after the snapshot cost nothing, and temporary names leave no row.
 //! 3. A directory that is dropped is retained while it has history, so that the rows stay reachable.
+//! 4. When a new directory gets the inode of a hidden one, the saved records get its last permissions.
 //!
-//! The cost does not depend on the number of snapshots. Saving allocates no id and rejects nothing,
+//! Only the cost of rule 4 depends on the number of snapshots. Saving allocates no id and rejects nothing,
 //! so it cannot change the result of a prepared operation's replay.
 
 use crate::schema::keys;
-use crate::schema::records::encode;
-use crate::schema::snapshots::{Retained, SnapshotSummary, visible_above};
+use crate::schema::records::{DirRecord, decode, encode};
+use crate::schema::snapshots::{LastPermissions, Retained, SnapshotSummary, visible_above};
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
+use dfs_access::Permissions;
 use dfs_core::error::Result;
 use dfs_core::types::Inode;
 use dfs_store::record::record_hash;
@@ -111,6 +113,34 @@ impl WriteBatch<'_> {
         if has_had_snapshots && self.has_history(inode)? {
             let key = keys::retained(self.header.root, inode.0);
             self.replace_content(key, None, Some(encode(row)));
+        }
+        Ok(())
+    }
+
+    /// Adds `last` to the saved records of a directory whose record was just replaced by that of a new one
+    /// (rule 4). Reads all of them at most once for each snapshot.
+    pub(crate) fn save_last_permissions(&mut self, inode: Inode, last: Permissions) -> Result<()> {
+        let newest = self.newest_snapshot();
+        if inode.0 >= newest {
+            return Ok(());
+        }
+        let from = keys::history(inode, None, newest);
+        let (prefix, _) = keys::split_last_number(&from)?;
+        if let Some((_, saved)) = self.collect(prefix, &from, 1)?.first() {
+            let record: DirRecord = decode(saved)?;
+            // The newest snapshot has an earlier directory, so none has this one.
+            if record.attrs.extensions.contains::<LastPermissions>() {
+                return Ok(());
+            }
+        }
+        let last = LastPermissions(last);
+        // The work budget bounds them.
+        for (key, saved) in self.collect(prefix, prefix, usize::MAX)? {
+            let mut record: DirRecord = decode(&saved)?;
+            if !record.attrs.extensions.contains::<LastPermissions>() {
+                record.attrs.extensions.set(&last);
+                self.replace_content(key, Some(&saved), Some(encode(&record)));
+            }
         }
         Ok(())
     }

@@ -9,11 +9,12 @@ use crate::tests::access::chmod;
 use crate::tests::content_support::{append, chunks, data, hash, keeping, replace};
 use crate::tests::objects::{delete, put_object};
 use crate::tests::shards::shard_set::FIRST;
+use crate::tests::versioning::support::set_versioning;
 use crate::txn::duplicates::occurrences;
 use crate::{WriteBatch, apply, check, read};
 use dfs_core::types::Precondition::{Any, Supersede};
 use dfs_core::types::Replacement::Never;
-use dfs_core::types::{ClusterIncarnation, ETag, PinId, SnapshotId, Uid};
+use dfs_core::types::{ClusterIncarnation, ETag, PinId, SnapshotId, Uid, Versioning};
 use dfs_proto::Removal;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -213,6 +214,32 @@ fn a_purged_directory_keeps_its_last_permissions_in_older_snapshots() {
         shards.purge("/b");
         assert_eq!(shards.set.may_stat_in_snapshot(&bob(), id, FILE), is_open);
         assert!(shards.set.may_stat_in_snapshot(&ann(), id, FILE));
+    }
+}
+
+#[test]
+fn a_hidden_directory_keeps_its_last_permissions_when_a_new_one_takes_its_name() {
+    let mut shards = one_shard();
+    shards.set.op(set_versioning("/b", Versioning::Enabled));
+    let file = "/b/d/f";
+    let mut taken = Vec::new();
+    // No snapshot has the third directory.
+    for (snapshots, mode) in [(2, 0o700), (1, 0o755), (0, 0o700)] {
+        shards.set.op(mkdir("/b/d"));
+        for _ in 0..snapshots {
+            shards.set.op(put(file, "text", Supersede));
+            taken.push((shards.take("/"), mode == 0o755));
+        }
+        if snapshots > 0 {
+            shards.set.op(remove(file, Removal::File));
+        }
+        shards.set.op(chmod("/b/d", mode));
+        shards.set.op(remove("/b/d", Removal::EmptyDir));
+    }
+    shards.set.op(mkdir("/b/d"));
+    for (id, is_open) in taken {
+        assert_eq!(shards.set.may_stat_in_snapshot(&bob(), id, file), is_open);
+        assert!(shards.set.may_stat_in_snapshot(&ann(), id, file));
     }
 }
 
