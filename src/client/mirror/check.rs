@@ -13,11 +13,14 @@ use crate::tree::run::{Base, EarlierSource};
 use crate::tree::walk::{DiffWalk, EntryDiff, RenameMap, find_renames};
 use dfs_access::{Acls, PolicyFields};
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, DirTag, Kind, Policy, SET_ID_BITS, Xattrs};
+use dfs_core::types::{DfsPath, DirTag, FileId, Kind, Policy, SET_ID_BITS, Xattrs};
 use dfs_proto::{AttrChanges, EntryInfo};
 use futures::future::{BoxFuture, try_join};
 use std::collections::HashSet;
 use std::sync::Arc;
+
+/// The most new directories that a check records: about 40 MiB.
+const CHECKED_DIRS_MAX: usize = 1 << 18;
 
 /// The check of one state of the target.
 #[derive(Clone, Copy)]
@@ -39,6 +42,23 @@ pub(super) struct TargetState {
     pub(super) foreign_change: Option<DfsPath>,
     /// The mirror has renamed entries since the base.
     pub(super) has_renames: bool,
+    /// The directories that the base lacks at their relative paths; `None`: they are too many.
+    pub(super) checked_dirs: Option<HashSet<(DfsPath, FileId)>>,
+}
+
+impl TargetState {
+    fn record_dirs(&mut self, entries: &[Result<EntryDiff>]) {
+        for entry in entries.iter().flatten() {
+            if let Some(dirs) = &mut self.checked_dirs
+                && let Some(EntryInfo::Dir(new)) = entry.new_info()
+                && entry.old_info().map(EntryInfo::id) != Some(new.attrs.id)
+            {
+                dirs.insert((entry.path.clone(), new.attrs.id));
+            }
+        }
+        self.checked_dirs
+            .take_if(|dirs| dirs.len() > CHECKED_DIRS_MAX);
+    }
 }
 
 impl<'a> TargetCheck<'a> {
@@ -55,6 +75,7 @@ impl<'a> TargetCheck<'a> {
             let mut state = TargetState {
                 foreign_change: None,
                 has_renames: !renames.is_empty(),
+                checked_dirs: Some(HashSet::new()),
             };
             let renames = Arc::new(renames);
             let old = base.map(|base| &base.target);
@@ -62,6 +83,7 @@ impl<'a> TargetCheck<'a> {
             walk.skip_files_of(self.new_dirs.clone());
             let mut next = walk.next_entries().await?;
             while let Some(entries) = next.take_if(|_| state.foreign_change.is_none()) {
+                state.record_dirs(&entries);
                 (next, state.foreign_change) =
                     try_join(walk.next_entries(), self.find_in(entries, base, &renames)).await?;
             }

@@ -15,7 +15,7 @@ use crate::tree::run::{Base, EarlierSource, MirrorPass};
 use crate::tree::verbs::apply::ApplyJob;
 use crate::tree::walk::find_renames;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{CopyKind, CopyTarget, DfsPath, DirTag, Name, SnapshotOrigin};
+use dfs_core::types::{CopyKind, CopyTarget, DfsPath, DirTag, FileId, Name, SnapshotOrigin};
 use dfs_proto::call::admin;
 use dfs_proto::{DirSnapshots, LockScope, SnapshotInfo};
 use futures::FutureExt;
@@ -46,6 +46,8 @@ pub(super) struct MirrorRun<'a> {
     has_base_names: bool,
     /// The target has no base, and is overwritten.
     is_foreign: bool,
+    /// See [`MirrorPass::checked_dirs`]. `None`: they are too many, so the next pass lists the target.
+    checked_dirs: Option<HashSet<(DfsPath, FileId)>>,
     /// See [`MirrorPass::new_dirs`]; those of the last pass.
     pub(super) new_dirs: Arc<HashSet<DirTag>>,
 }
@@ -188,6 +190,7 @@ async fn run(
         report: MirrorReport::default(),
         has_base_names: true,
         is_foreign: false,
+        checked_dirs: Some(HashSet::new()),
         new_dirs: Arc::default(),
     };
     let common = run.history.common();
@@ -248,6 +251,7 @@ impl MirrorRun<'_> {
         let is_first_run = pending.is_empty() && self.history.common().is_empty();
         let state = self.check_target(&pending).await?;
         self.has_base_names = !state.has_renames;
+        self.checked_dirs = state.checked_dirs;
         let why = match state.foreign_change {
             _ if is_first_run && self.history.has_other_mirror => {
                 "it belongs to another mirror".to_owned()
@@ -288,6 +292,10 @@ impl MirrorRun<'_> {
             .await?;
         self.report.saved_as = rollback.saved_as;
         self.has_base_names = self.report.add_pass(rollback.changes);
+        if self.has_base_names {
+            // The directories that it has brought back have new ids.
+            self.checked_dirs = self.check_target(&pending).await?.checked_dirs;
+        }
         Ok(self.has_base_names)
     }
 
@@ -362,8 +370,9 @@ impl MirrorRun<'_> {
     /// Makes the target like `source`. Returns whether all entries have succeeded.
     async fn apply(&mut self, source: &RemoteTree, is_incremental: bool) -> Result<bool> {
         let mut base = self.base(0)?;
+        let checked_dirs = self.checked_dirs.replace(HashSet::new());
         if let Some(base) = &mut base {
-            base.is_complete &= is_incremental;
+            base.is_complete &= is_incremental && checked_dirs.is_some();
         }
         let mut earlier_sources = Vec::new();
         for snapshot in self.history.since_complete() {
@@ -375,6 +384,7 @@ impl MirrorRun<'_> {
         let pass = MirrorPass {
             is_foreign: self.is_foreign,
             earlier_sources,
+            checked_dirs: checked_dirs.unwrap_or_default(),
             new_dirs: Mutex::default(),
         };
         let job = ApplyJob {

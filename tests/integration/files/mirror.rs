@@ -358,6 +358,43 @@ async fn a_subdirectory_of_a_directory_that_is_swapped_during_a_run_gets_nothing
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_private_directory_that_is_swapped_in_during_a_run_keeps_its_owner_and_mode() {
+    let [a, b] = two_sites();
+    add_ann(&a, 2_001);
+    add_ann(&b, 2_001);
+    script(
+        &a,
+        "mkdir -p /t/old /t/one /t/two; put text /t/one/; put text /t/two/;
+        chmod 700 /t/one; chmod 700 /t/two; chown ann /t/old",
+    );
+    mirror(&a, "/t /m").ok();
+    // These put `new` and `old` in a later batch, so they are looked up after the swap.
+    for number in 0..1_100 {
+        a.write(&format!("many/{number}"), b"");
+    }
+    script(
+        &a,
+        "put -r many /t/many; mkdir /t/new; chown ann /t/new; put text /t/old/new",
+    );
+    let stat = |at: &str| dfs(&b, &format!("--json stat {at}")).json();
+    let private = stat("/m/one");
+    let (source, target) = tokio::join!(connect(&a), connect(&b));
+    let [from, to] = ["/t", "/m"].map(path);
+    let options = MirrorOptions::default();
+    let swap = || script(&b, "mv /m/old /m/aside; mv /m/one /m/old; mv /m/two /m/new");
+    let race = Before("many", &swap);
+    let raced = source
+        .snapshots()
+        .mirror(&from, &target, &to, &options, &race);
+    assert_eq!(raced.await.unwrap_err().code, Code::Conflict);
+    for at in ["/m/old", "/m/new"] {
+        assert_eq!(stat(at)["mode"], private["mode"], "{at}");
+        dfs(&b, &format!("--identity ann.dfs cat {at}/text")).fails(5);
+        assert_eq!(dfs(&b, &format!("ls {at}")).ok(), "text\n");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_of_the_same_size_and_time_is_a_change_of_the_target() {
     let [a, b] = two_sites();
     add_ann(&a, 2_001);

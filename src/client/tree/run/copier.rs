@@ -35,6 +35,8 @@ pub(crate) struct MirrorPass {
     /// The target is a foreign tree, whose own settings go too.
     pub(crate) is_foreign: bool,
     pub(crate) earlier_sources: Vec<EarlierSource>,
+    /// The directories that the target's base lacks, and that the check of the target has accepted.
+    pub(crate) checked_dirs: HashSet<(DfsPath, FileId)>,
     /// The tags that the directories which it has created have, unless another writer has changed them.
     pub(crate) new_dirs: Mutex<HashSet<DirTag>>,
 }
@@ -56,6 +58,7 @@ pub(super) struct Copier<'a> {
     pub(super) target: &'a dyn Target,
     pub(super) base: Option<&'a Base>,
     pub(super) earlier_sources: &'a [EarlierSource],
+    pub(super) mirror: Option<&'a MirrorPass>,
     /// How the source is walked. `None`: it is a backup.
     pub(super) walk: Option<MergeOptions>,
     /// The walk compares the source with the base, instead of the target.

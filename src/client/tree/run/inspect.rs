@@ -55,8 +55,10 @@ impl Copier<'_> {
             round.retain(|(pair, _)| {
                 pair.base.is_some() || pair.path.parent().is_none_or(|it| existing.contains(&it))
             });
-            let found = self
+            let mut found = self
                 .find_all(round.iter().map(|it| &it.0.path).collect())
+                .await?;
+            self.reject_swapped_dirs(round.iter().map(|it| &it.0.path).collect(), &mut found)
                 .await?;
             for ((pair, error), found) in round.into_iter().zip(found) {
                 match found {

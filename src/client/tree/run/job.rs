@@ -283,7 +283,15 @@ impl<'a> Job<'a> {
         let walk: Box<dyn Walk> = match &self.source {
             Source::Backup(backup) => Box::new(backup.walk.lock().take().expect("a job runs once")),
             Source::Tree(_, top) => {
-                let options = options.clone().expect("the source is a tree");
+                let mut options = options.clone().expect("the source is a tree");
+                if let Some(target) = &mut options.target
+                    && self.mirror.is_some()
+                {
+                    // A directory that is moved away while it is listed would keep its entries, and
+                    // get a new owner.
+                    target.checks_identity = true;
+                    target.tolerates_removal = false;
+                }
                 let present = match &listed {
                     Some(side) => side.top().await?,
                     None => None,
@@ -301,6 +309,7 @@ impl<'a> Job<'a> {
             target,
             base: self.base,
             earlier_sources: self.mirror.map_or(&[], |it| &it.earlier_sources),
+            mirror: self.mirror,
             walk: options,
             is_incremental,
             looks_up: rules.comparison != Comparison::None && !lists_target,

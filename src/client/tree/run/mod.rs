@@ -3,7 +3,7 @@
 //! - `job`: the arguments, and the set-up; `quotas`, `renames`: what precedes the walk
 //! - `schedule`: runs the walk, the planner and the work that comes of them
 //! - `planner`: turns steps into work, and enters directories
-//! - `inspect`: looks up targets, and plans attributes and settings
+//! - `inspect`: looks up targets, and plans attributes and settings; `swaps`: rejects substitutes
 //! - `files`: compares, copies and links files; `removals`: removes entries, and ends directories
 //! - `copier`: what these share
 
@@ -16,6 +16,7 @@ mod quotas;
 mod removals;
 mod renames;
 mod schedule;
+mod swaps;
 
 pub(crate) use copier::{Base, EarlierSource, MirrorPass};
 pub(super) use job::{Job, Source};
