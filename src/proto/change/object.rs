@@ -41,6 +41,7 @@ pub enum ObjectStep {
     },
     /// Creates the key `path/`: makes a directory, or marks the one that is there.
     PutDirMarker {
+        /// `Is` names the directory, whether or not it has a key yet.
         precondition: Precondition,
         /// Replaces the directory's attributes `user.mime_type` and `user.s3.*`.
         xattrs: Xattrs,

@@ -19,7 +19,7 @@ use crate::upload::options::Overwrite;
 use crate::upload::write::target::in_dir;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Attrs, DfsPath, DirOrigin, DirTag, DirVersion, Precondition, SET_ID_BITS};
-use dfs_proto::{AttrChanges, Effect, EntryInfo, ModeChange, Op, OpOutput};
+use dfs_proto::{AttrChanges, Effect, EntryInfo, ModeChange, ObjectStep, Op, OpOutput};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -464,9 +464,16 @@ fn set_attrs(path: DfsPath, attrs: AttrChanges) -> Op {
     }
 }
 
-/// Makes a change of attributes conditional on the id of the directory, if that is known.
+/// Makes a change of attributes or a new marker conditional on the id of the directory, if that is known.
 fn with_id(mut op: Op, dir: &Directory) -> Op {
-    if let (Op::SetAttrs { precondition, .. }, Some(id)) = (&mut op, dir.state.lock().id) {
+    let Some(id) = dir.state.lock().id else {
+        return op;
+    };
+    if let Op::SetAttrs { precondition, .. } = &mut op {
+        *precondition = Precondition::Is(id);
+    } else if let Op::Object(object) = &mut op
+        && let ObjectStep::PutDirMarker { precondition, .. } = &mut object.step
+    {
         *precondition = Precondition::Is(id);
     }
     op

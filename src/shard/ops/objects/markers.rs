@@ -76,7 +76,9 @@ pub(super) fn put(
     let dir = batch.dir(inode)?;
     let is_empty = dir.stats.visible_entries() == 0 && dir.stats.junctions == 0;
     let exists = dir.origin == DirOrigin::Marker || dir.origin == DirOrigin::Plain && is_empty;
-    check(wanted, exists, dir.attrs.xattrs)?;
+    if wanted != Precondition::Is(dir.attrs.id) {
+        check(wanted, exists, dir.attrs.xattrs)?;
+    }
     if acl.is_some() {
         public_acl::ensure_read_not_forbidden(batch, caller, location.as_ref(), Subject::DirName)?;
     }
@@ -202,7 +204,9 @@ fn own_root(
 fn check(wanted: Precondition, exists: bool, xattrs: Option<BlobId>) -> StepResult<()> {
     use Precondition as P;
     match (wanted, exists) {
-        (P::Any | P::Is(_) | P::Unchanged(..), _) => reject(Reason::Invalid(Invalid::Precondition)),
+        (P::Any | P::Unchanged(..), _) => reject(Reason::Invalid(Invalid::Precondition)),
+        // The caller has compared the id.
+        (P::Is(_), _) => reject(Reason::DirReplaced),
         (P::Supersede, _) | (P::Absent, false) => Ok(()),
         (P::Exists | P::MatchesS3(MARKER_CHECKSUM), true) => Ok(()),
         (P::Absent | P::DiffersFromS3(MARKER_CHECKSUM), true) => reject(Reason::DirExists),

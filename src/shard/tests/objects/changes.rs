@@ -12,7 +12,7 @@ use crate::tests::lease_support::acquire;
 use dfs_core::error::{Code, Invalid, Reason};
 use dfs_core::types::DirOrigin::{Implicit, Marker, Plain};
 use dfs_core::types::Precondition::{
-    Absent, Any, Exists, MarkerUnchanged, Matches, MatchesS3, Supersede,
+    Absent, Any, Exists, Is, MarkerUnchanged, Matches, MatchesS3, Supersede,
 };
 use dfs_core::types::{Gid, Kind, OverwriteRule, Policy, Special, Xattrs};
 use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker, PutDirMarker};
@@ -398,6 +398,17 @@ fn objects_are_not_part_of_a_batch() {
         shard.send(batch)[0],
         Err(Reason::Invalid(Invalid::ObjectInBatch).into())
     );
+}
+
+#[test]
+fn a_marker_with_an_id_goes_only_to_that_directory() {
+    let mut shard = bucket();
+    let own = Is(shard.mkdir("/b/d").etag.id);
+    shard.mkdir("/b/other");
+    for at in ["/b/other", "/b/missing"] {
+        shard.rejected_with(put_marker(at, own), Reason::DirReplaced);
+    }
+    assert_eq!(shard.op(put_marker("/b/d", own)).effect, Effect::Changed);
 }
 
 #[test]
