@@ -12,8 +12,6 @@ use std::time::Duration;
 
 /// Timeout of one command. A merge that takes longer is abandoned.
 const ATTEMPT_TIMEOUT: &str = "10s";
-/// Longest pause between two commands.
-const PAUSE_MS_MAX: u64 = 2_000;
 /// Acceptable error codes: the directory is missing, is already a shard, is not a shard, or has a
 /// child shard.
 const EXPECTED_CODES: [&str; 4] = ["not_found", "exists", "conflict", "not_empty"];
@@ -63,7 +61,7 @@ impl AdminWorkload {
                 4 => self.divide(),
                 _ => self.transfer(),
             }
-            let pause = self.rng.below(PAUSE_MS_MAX);
+            let pause = self.rng.below(self.shared.scale.admin_pause_ms_max);
             std::thread::sleep(Duration::from_millis(pause));
         }
         self.stats
@@ -103,7 +101,12 @@ impl AdminWorkload {
         if !output.status.success()
             && let Some(code) = rejection_code(&output)
         {
-            assert!(EXPECTED_CODES.contains(&&*code), "shard {args:?}: {stderr}");
+            // Only a large run fills disks.
+            let is_full = code == "no_space" && self.shared.scale.is_large;
+            assert!(
+                is_full || EXPECTED_CODES.contains(&&*code),
+                "shard {args:?}: {stderr}"
+            );
         }
         if args[0] == "merge" && !output.status.success() {
             // Merges have the most preconditions. This explains a run in which none succeeds.

@@ -8,6 +8,8 @@ pub struct Scale {
     pub clients: u64,
     /// Longest pause of such a client between two operations.
     pub client_pause_ms_max: u64,
+    /// Longest pause between two commands that split, merge or transfer a shard.
+    pub admin_pause_ms_max: u64,
     /// Longest pause between two faults.
     pub calm_ms_max: u64,
     /// The policies that the clients draw from.
@@ -30,6 +32,7 @@ pub static SMALL: Scale = Scale {
     is_large: false,
     clients: 4,
     client_pause_ms_max: 0,
+    admin_pause_ms_max: 2_000,
     calm_ms_max: 3_000,
     // Each survives the one node whose bits the nemesis flips. The code is drawn most often.
     redundancies: &["--ec=2+1", "--ec=2+1", "--replicas=2", "--replicas=3"],
@@ -45,7 +48,8 @@ pub static LARGE: Scale = Scale {
     // Their processes and large files would otherwise take the processors from the tenants.
     clients: 2,
     client_pause_ms_max: 600,
-    calm_ms_max: 10_000,
+    admin_pause_ms_max: 6_000,
+    calm_ms_max: 15_000,
     // Each survives a lost node or disk in addition to the flipped bits.
     redundancies: &["--ec=4+2", "--ec=3+2", "--ec=2+2", "--replicas=3"],
     versions_kept: 2,

@@ -16,6 +16,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -38,7 +39,7 @@ class Profile:
 TENANTS = {
     "via-s3": Profile(["--ec=4+2", "--compress"], 20, [1]),
     "via-http": Profile(["--ec=3+2"], 20, [1]),
-    "via-python": Profile(["--ec=4+2"], 80, [1, 1, 16, 32]),
+    "via-python": Profile(["--ec=4+2"], 120, [1, 16, 128, 256]),
     "via-mount": Profile(["--ec=2+2", "--compress"], 20, [1]),
     # In the pause the mount returns its delegation. A read that recalled it would stop the queueing.
     "via-write-behind": Profile(["--replicas=3"], 60, [300], pause_seconds_min=2.5),
@@ -53,6 +54,8 @@ SIZES = {64: 60, 2_000: 34, 30_000: 5, 400_000: 1}
 # Files that are written once, and so must outlive all replacements and all garbage collection.
 KEPT_SIZES = [64, 30_000, 400_000, 1_500_000] * 4
 BYTES_LIMIT = 64 << 10
+# The connections that verify the files of a round. With one, its latency would limit the rate of changes.
+READERS = 16
 INSPECTION_INTERVAL_SECONDS = 20
 PUBLIC = b"for all tenants"
 HOME = Path.home()
@@ -139,6 +142,10 @@ class Tenant:
         key = Key(created["access_key"], created["secret_key"])
         identity = HOME / f"{name}.dfs"
         self.reader = Http(hosts, key)
+        self.thread = threading.local()
+        self.readers = ThreadPoolExecutor(
+            READERS, initializer=lambda: setattr(self.thread, "reader", Http(hosts, key))
+        )
         self.command_line = CommandLine(binary, identity)
         self.full_user = CommandLine(binary, HOME / f"{FULL_USER}.dfs")
         self.mount = None
@@ -175,21 +182,29 @@ class Tenant:
 
     def change(self, numbers):
         """Verifies the files in these slots, and then changes each of them once."""
-        changes, files = zip(*(self.plan(self.slots[number]) for number in numbers), strict=True)
+        olds = [self.slots[number] for number in numbers]
+        etags = list(self.readers.map(self.verify, olds))
+        changes, files = zip(*map(self.plan, olds, etags), strict=True)
         self.apply(changes, files)
         for number, file in zip(numbers, files, strict=True):
             self.slots[number] = file
 
-    def plan(self, old):
+    def verify(self, file):
+        """Checks the content of a slot's file, and returns its ETag."""
+        if file is None:
+            return None
+        content, etag = self.thread.reader.read_with_etag(file.path)
+        assert content == file.content(), f"{file} has {len(content)} other bytes: {content[:40]}"
+        return etag
+
+    def plan(self, old, etag):
         """Returns a change of a slot, and the file that the slot then has."""
         self.serial += 1
         [size] = self.rng.choices(list(SIZES), list(SIZES.values()))
         new = File(f"{self.name}/{self.rng.choice(DIRS)}/n{self.serial}", f"{self.name} {self.serial}", size)
         if old is None:
             return Change(None, new.path, new.content()), new
-        content, etag = self.reader.read_with_etag(old.path)
-        assert content == old.content(), f"{old} has {len(content)} other bytes: {content[:40]}"
-        removal = Change(old.path, None, None, content, etag)
+        removal = Change(old.path, None, None, old.content(), etag)
         kind = self.rng.choice(["overwrite", "overwrite", "rename", "remove"])
         if isinstance(self.interface, S3) and not self.interface.is_removable(old.path):
             kind = "overwrite"
