@@ -14,8 +14,10 @@ export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}
 install_package() {
     if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
         echo "setup: installing $1 (for $2)"
-        if [ -z "${dfs_apt_updated:-}" ]; then apt-get update -qq; dfs_apt_updated=1; fi
-        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$1" >/dev/null
+        # apt fails instead of waiting while another test installs a package.
+        local apt_get=(flock --close /var/lib/apt apt-get -qq)
+        if [ -z "${dfs_apt_updated:-}" ]; then "${apt_get[@]}" update; dfs_apt_updated=1; fi
+        DEBIAN_FRONTEND=noninteractive "${apt_get[@]}" install -y --no-install-recommends "$1" >/dev/null
     else
         echo "setup: install the package $1 (for $2)" >&2
         return 1
