@@ -225,7 +225,7 @@ pub(super) fn earlier_ids(view: &dyn KeyspaceRead, entry: &Entry) -> Result<BTre
 /// A junction stands for the root of its shard.
 fn visit_entries(
     view: &dyn KeyspaceRead,
-    visit: &mut dyn FnMut(&[u8], FileId, Inode, Rank),
+    visit: &mut impl FnMut(&[u8], FileId, Inode, Rank),
 ) -> Result<()> {
     let header = read::header(view)?;
     let root = header.root;
