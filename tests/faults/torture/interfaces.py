@@ -12,6 +12,7 @@ import json
 import os
 import random
 import select
+import shutil
 import subprocess
 import time
 import uuid
@@ -265,6 +266,15 @@ class Python:
                     batch.rename(f"{BUCKETS}/{change.source}", f"{BUCKETS}/{change.target}")
 
 
+def apply_locally(top, change):
+    if change.content is not None:
+        (top / change.target).write_bytes(change.content)
+    elif change.target is None:
+        (top / change.source).unlink()
+    else:
+        (top / change.source).rename(top / change.target)
+
+
 class Mount:
     """A mount of all buckets. It waits for the cluster by itself, so no call is repeated."""
 
@@ -302,12 +312,7 @@ class Mount:
     def apply(self, changes):
         with self.rejections():
             for change in changes:
-                if change.content is not None:
-                    (self.path / change.target).write_bytes(change.content)
-                elif change.target is None:
-                    (self.path / change.source).unlink()
-                else:
-                    (self.path / change.source).rename(self.path / change.target)
+                apply_locally(self.path, change)
             # Only this acknowledges queued changes.
             if self.has_write_behind:
                 descriptor = os.open(self.path, os.O_RDONLY)
@@ -328,7 +333,7 @@ class Mount:
 
 
 class CommandLine:
-    """Only for the attempts that must fail. The workload of the command line is in client.rs."""
+    """For the attempts that must fail. The workload of single commands is in client.rs."""
 
     def __init__(self, binary, identity):
         self.command = [binary, "--json", "--identity", identity, "--timeout", f"{ATTEMPT_SECONDS}s"]
@@ -337,10 +342,13 @@ class CommandLine:
         def attempt():
             ran = subprocess.run([*self.command, *args], input=input, capture_output=True)
             if ran.returncode != 0:
-                raise failure_of(json.loads(ran.stderr.splitlines()[-1])["error"])
+                raise self.failure(ran.stderr)
             return ran.stdout
 
         return until_definite(attempt)
+
+    def failure(self, stderr):
+        return failure_of(json.loads(stderr.splitlines()[-1])["error"])
 
     def read(self, path):
         return self.run("cat", f"{BUCKETS}/{path}")
@@ -351,3 +359,39 @@ class CommandLine:
     def apply(self, changes):
         [change] = changes
         self.run("put", "-", f"{BUCKETS}/{change.target}", input=change.content)
+
+
+class Sync(CommandLine):
+    """`dfs sync` from a local copy of one bucket, which is repeated until it succeeds as a whole."""
+
+    def __init__(self, binary, identity, local, bucket, dirs):
+        super().__init__(binary, identity)
+        self.local, self.bucket = local, bucket
+        for name in dirs:
+            (local / bucket / name).mkdir(parents=True)
+        # The bucket gets this mode.
+        (local / bucket).chmod(0o700)
+
+    def failure(self, stderr):
+        errors = [json.loads(line).get("error") for line in stderr.splitlines() if line.startswith(b"{")]
+        *entries, last = filter(None, errors)
+        if last["code"] != "partial":
+            return failure_of(last)
+        # A request of an earlier attempt may arrive late, and cause a conflict.
+        definite = [error for error in entries if error["code"] not in ("unavailable", "conflict")]
+        return failure_of(definite[0]) if definite else Unavailable(errors)
+
+    def apply(self, changes):
+        if not (changes[0].source or changes[0].target).startswith(f"{self.bucket}/"):
+            return super().apply(changes)
+        for change in changes:
+            apply_locally(self.local, change)
+        self.run("sync", "--delete", self.local / self.bucket, f"dfs:{BUCKETS}/{self.bucket}")
+
+    def read_all(self):
+        """Returns the content of each file of the bucket by its path."""
+        top = self.local / "download"
+        shutil.rmtree(top, ignore_errors=True)
+        top.mkdir()
+        self.run("sync", f"dfs:{BUCKETS}/{self.bucket}", top / self.bucket)
+        return {str(file.relative_to(top)): file.read_bytes() for file in top.rglob("*") if file.is_file()}

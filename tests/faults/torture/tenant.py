@@ -1,7 +1,7 @@
 """A tenant of the torture test: a user who changes its bucket through one interface, for the whole run.
 
-It reads each file through the HTTP API before it changes that file again, so no later change can hide
-a lost one. It never uses a name twice, so a lost removal stays in the listings. It also attempts what
+It reads each file back before it changes that file again, so no later change can hide a lost one.
+It never uses a name twice, so a lost removal stays in the listings. It also attempts what
 modes, a bucket policy and quotas forbid.
 
 tenants.rs starts it, with the administrator's HOME and DFS_CLUSTER. It ends with its standard input.
@@ -22,7 +22,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from interfaces import BUCKETS, S3, Change, CommandLine, Http, Mount, Python, Rejected
+from interfaces import BUCKETS, S3, Change, CommandLine, Http, Mount, Python, Rejected, Sync
 
 from e2e.harness import Key
 
@@ -39,7 +39,9 @@ class Profile:
 TENANTS = {
     "via-s3": Profile(["--ec=4+2", "--compress"], 20, [1]),
     "via-http": Profile(["--ec=3+2"], 20, [1]),
-    "via-python": Profile(["--ec=4+2"], 120, [1, 16, 128, 256]),
+    "via-python": Profile(["--ec=4+2"], 30, [1, 16, 64, 128]),
+    # It batches both its reads and its writes, so it can make most of the changes.
+    "via-sync": Profile(["--ec=3+2"], 130, [400]),
     "via-mount": Profile(["--ec=2+2", "--compress"], 20, [1]),
     # In the pause the mount returns its delegation. A read that recalled it would stop the queueing.
     "via-write-behind": Profile(["--replicas=3"], 60, [300], pause_seconds_min=2.5),
@@ -155,6 +157,8 @@ class Tenant:
             self.interface = Http(hosts, key)
         elif name == "via-python":
             self.interface = Python(identity)
+        elif name == "via-sync":
+            self.interface = Sync(binary, identity, HOME / f"local-{name}", name, [*DIRS, "kept"])
         else:
             log_file = HOME / f"mount-{name}.txt"
             self.mount = Mount(binary, identity, mounts / name, log_file, name == "via-write-behind")
@@ -183,7 +187,13 @@ class Tenant:
     def change(self, numbers):
         """Verifies the files in these slots, and then changes each of them once."""
         olds = [self.slots[number] for number in numbers]
-        etags = list(self.readers.map(self.verify, olds))
+        if isinstance(self.interface, Sync):
+            found = self.interface.read_all()
+            expected = {file.path: file.content() for file in self.files()}
+            assert found == expected, f"these differ: {dict(found.items() ^ expected.items()).keys()}"
+            etags = [None] * len(olds)
+        else:
+            etags = list(self.readers.map(self.verify, olds))
         changes, files = zip(*map(self.plan, olds, etags), strict=True)
         self.apply(changes, files)
         for number, file in zip(numbers, files, strict=True):
