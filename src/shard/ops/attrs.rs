@@ -275,7 +275,9 @@ pub(crate) fn change_file(
         return reject(Reason::IsDir);
     };
     let is_changed = attrs::apply(batch, caller, &mut file.attrs, before.kind(), changes)?;
-    let earliest = (*old_versions == 0).then_some(Timestamp::MIN);
+    // An import believes the record of a source because of the version's author.
+    let may_record = caller.user.admin || caller.user.author() == before.author;
+    let earliest = (may_record && *old_versions == 0).then_some(Timestamp::MIN);
     if !attrs::apply_source(file, changes, earliest) && !is_changed {
         return Ok(false);
     }

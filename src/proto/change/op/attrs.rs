@@ -32,7 +32,8 @@ pub struct AttrChanges {
 pub struct SourceAttrs {
     /// The S3 ETag. It is the writer's claim.
     pub checksum: Option<S3Checksum>,
-    /// The `Last-Modified` of S3. It is ignored where it could make that of the name go back.
+    /// The `Last-Modified` of S3. It is ignored where it could make that of the name go back. An existing
+    /// version takes it only from its author or an administrator.
     pub imported_from: Option<ImportedFrom>,
     /// Makes a [`Write`](crate::Write) restore a version. Other operations ignore it.
     pub version: Option<RestoredVersion>,

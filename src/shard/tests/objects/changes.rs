@@ -5,7 +5,7 @@ use super::{
 };
 use crate::read;
 use crate::testing::{
-    TestShard, ann, bob, mkdir, path, remove, set_attrs, set_policy, undelete, write,
+    TestShard, admin, ann, bob, mkdir, path, remove, set_attrs, set_policy, undelete, write,
 };
 use crate::tests::content_support::keeping;
 use crate::tests::lease_support::acquire;
@@ -14,9 +14,9 @@ use dfs_core::types::DirOrigin::{Implicit, Marker, Plain};
 use dfs_core::types::Precondition::{
     Absent, Any, Exists, Is, MarkerUnchanged, Matches, MatchesS3, Supersede,
 };
-use dfs_core::types::{Gid, Kind, OverwriteRule, Policy, Special, Xattrs};
+use dfs_core::types::{Gid, ImportedFrom, Kind, OverwriteRule, Policy, Special, Timestamp, Xattrs};
 use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker, PutDirMarker};
-use dfs_proto::{AttrChanges, Body, Effect, LockScope, Op, Removal, XattrChange};
+use dfs_proto::{AttrChanges, Body, Effect, LockScope, Op, Removal, SourceAttrs, XattrChange};
 
 fn link(at: &str) -> Op {
     write(at, Body::Special(Special::Symlink("x".into())), Absent)
@@ -398,6 +398,41 @@ fn objects_are_not_part_of_a_batch() {
         shard.send(batch)[0],
         Err(Reason::Invalid(Invalid::ObjectInBatch).into())
     );
+}
+
+#[test]
+fn only_its_author_or_an_administrator_adds_the_record_of_a_source_to_a_version() {
+    let record = ImportedFrom {
+        modified: Timestamp::default(),
+        etag_hash: 1,
+    };
+    let add_record = AttrChanges {
+        source: Some(Box::new(SourceAttrs {
+            imported_from: Some(record),
+            ..SourceAttrs::default()
+        })),
+        ..AttrChanges::default()
+    };
+    let give_to_bob = AttrChanges {
+        uid: Some(bob().uid),
+        ..AttrChanges::default()
+    };
+    for (author, user, is_added) in [
+        (ann(), bob(), false),
+        (bob(), bob(), true),
+        (ann(), admin(), true),
+    ] {
+        let mut shard = bucket();
+        shard.op(set_attrs("/b", AttrChanges::mode(0o777)));
+        shard.user = author;
+        shard.put("/b/f", "text", Absent);
+        shard.user = admin();
+        shard.op(set_attrs("/b/f", give_to_bob.clone()));
+        shard.user = user;
+        shard.op(set_attrs("/b/f", add_record.clone()));
+        let fields = shard.file("/b/f").attrs.extensions;
+        assert_eq!(fields.contains::<ImportedFrom>(), is_added);
+    }
 }
 
 #[test]
