@@ -308,7 +308,7 @@ impl Op {
                 | ObjectStep::Version(..)
                 | ObjectStep::PutDirMarker { .. }
                 | ObjectStep::DeleteDirMarker
-                | ObjectStep::MakeImplicit
+                | ObjectStep::MakeImplicit(_)
                 | ObjectStep::DeleteBucket => Vec::new(),
             },
             Op::Multipart(op) => match &op.step {
@@ -475,7 +475,7 @@ fn of_object(ObjectOp { path, step, .. }: &ObjectOp) -> OpFacts<'_> {
             on_object(path, Space::NotNeeded, audit)
         }
         ObjectStep::PutDirMarker { .. } => on_marker(Space::Needed),
-        ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit => on_marker(Space::NotNeeded),
+        ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit(_) => on_marker(Space::NotNeeded),
         ObjectStep::DeleteBucket => clearing(path, Space::NotNeeded, Audit::IfDenied),
         ObjectStep::Version(_, step) => match step {
             VersionStep::SetAcl(_) | VersionStep::CopyAcl(..) => {

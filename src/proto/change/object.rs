@@ -4,7 +4,8 @@
 use crate::change::data::Data;
 use crate::change::version::{NewLock, NewPublicAcl, VersionStep};
 use dfs_core::types::{
-    ChunkHash, DfsPath, ETag, ImportedFrom, Precondition, S3Checksum, UploadId, VersionId, Xattrs,
+    ChunkHash, DfsPath, ETag, FileId, ImportedFrom, Precondition, S3Checksum, UploadId, VersionId,
+    Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -56,8 +57,8 @@ pub enum ObjectStep {
     /// Outside a bucket, `bucket_depth` is 0.
     Version(Option<VersionId>, VersionStep),
     /// Like `DeleteDirMarker`, whatever the permissions of the directory are. Its owner sends this for
-    /// the copy of an implicit directory.
-    MakeImplicit,
+    /// the copy of an implicit directory. It rejects a directory with another id; `None`: any will do.
+    MakeImplicit(Option<FileId>),
 }
 
 /// A version of an object.

@@ -464,17 +464,19 @@ fn set_attrs(path: DfsPath, attrs: AttrChanges) -> Op {
     }
 }
 
-/// Makes a change of attributes or a new marker conditional on the id of the directory, if that is known.
+/// Makes a change of attributes or of the marker conditional on the id of the directory, if that is known.
 fn with_id(mut op: Op, dir: &Directory) -> Op {
     let Some(id) = dir.state.lock().id else {
         return op;
     };
     if let Op::SetAttrs { precondition, .. } = &mut op {
         *precondition = Precondition::Is(id);
-    } else if let Op::Object(object) = &mut op
-        && let ObjectStep::PutDirMarker { precondition, .. } = &mut object.step
-    {
-        *precondition = Precondition::Is(id);
+    } else if let Op::Object(object) = &mut op {
+        match &mut object.step {
+            ObjectStep::PutDirMarker { precondition, .. } => *precondition = Precondition::Is(id),
+            ObjectStep::MakeImplicit(wanted) => *wanted = Some(id),
+            _ => {}
+        }
     }
     op
 }

@@ -22,7 +22,7 @@ pub(super) fn put_marker(dir: &DfsPath, attrs: &AttrChanges) -> Option<Op> {
 /// Returns the operation that makes a directory implicit, and prunes it if it is empty. Any later
 /// change of its attributes makes it plain. `None` for `/`.
 pub(super) fn delete_marker(dir: &DfsPath) -> Option<Op> {
-    marker_op(dir, ObjectStep::MakeImplicit)
+    marker_op(dir, ObjectStep::MakeImplicit(None))
 }
 
 /// Names the parent as the bucket, so that no missing ancestor is created.

@@ -141,7 +141,7 @@ fn change(op: &Op) -> Action {
             ObjectStep::Reserve { .. } => named("upload"),
             ObjectStep::Put(_) => named("write"),
             ObjectStep::PutDirMarker { .. } => named("mkdir"),
-            ObjectStep::MakeImplicit => named("remove"),
+            ObjectStep::MakeImplicit(_) => named("remove"),
             ObjectStep::Version(id, ref step) => versioning::of_step(id, step),
             ObjectStep::Delete {
                 version: Some(etag),

@@ -193,7 +193,7 @@ impl Cutter<'_> {
                     | ObjectStep::Delete { .. }
                     | ObjectStep::PutDirMarker { .. }
                     | ObjectStep::DeleteDirMarker
-                    | ObjectStep::MakeImplicit
+                    | ObjectStep::MakeImplicit(_)
                     | ObjectStep::DeleteBucket
                     | ObjectStep::Version(..) => return Ok(()),
                 };

@@ -165,7 +165,7 @@ fn check(
                 }
                 checked => checked,
             },
-            ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit => {
+            ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit(_) => {
                 check_attrs(batch, caller, &op.path)
             }
             ObjectStep::DeleteBucket => check_tree(batch, caller, &op.path),

@@ -54,7 +54,7 @@ pub(crate) fn apply(
             xattrs,
             acl,
         } => markers::put(batch, caller, op, *precondition, xattrs, *acl),
-        ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit => {
+        ObjectStep::DeleteDirMarker | ObjectStep::MakeImplicit(_) => {
             markers::delete(batch, caller, op)
         }
         ObjectStep::DeleteBucket => delete_bucket(batch, caller, &op.path),

@@ -141,6 +141,11 @@ pub(super) fn delete(
         inode,
         details,
     )?;
+    if let ObjectStep::MakeImplicit(Some(id)) = op.step
+        && id != batch.dir(inode)?.attrs.id
+    {
+        return reject(Reason::DirReplaced);
+    }
     let origin = origin_without_key(batch, caller, op, location.as_ref(), inode)?;
     let output = set_key(batch, caller, location, inode, origin, None, None)?;
     prune::prune_upward(batch, caller.wall, inode)?;
@@ -169,7 +174,7 @@ fn origin_without_key(
     location: Option<&EntryLocation>,
     inode: Inode,
 ) -> StepResult<DirOrigin> {
-    let is_copy = op.step == ObjectStep::MakeImplicit;
+    let is_copy = matches!(op.step, ObjectStep::MakeImplicit(_));
     let has_own_permissions = settings::has_own_permissions(batch, inode)?;
     if is_copy && has_own_permissions {
         let action = Action::SetPermissions;

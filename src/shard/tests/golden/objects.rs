@@ -50,7 +50,7 @@ fn object_encoding_is_stable() {
         ObjectStep::DeleteDirMarker,
         ObjectStep::DeleteBucket,
         ObjectStep::Version(Some(VersionId::Null), VersionStep::SetLegalHold(true)),
-        ObjectStep::MakeImplicit,
+        ObjectStep::MakeImplicit(Some(ETAG.id)),
     ];
     golden_variants("object-steps", steps);
     let mut extensions = Extensions::default();

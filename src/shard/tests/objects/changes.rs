@@ -15,7 +15,7 @@ use dfs_core::types::Precondition::{
     Absent, Any, Exists, Is, MarkerUnchanged, Matches, MatchesS3, Supersede,
 };
 use dfs_core::types::{Gid, ImportedFrom, Kind, OverwriteRule, Policy, Special, Timestamp, Xattrs};
-use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker, PutDirMarker};
+use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker, MakeImplicit, PutDirMarker};
 use dfs_proto::{AttrChanges, Body, Effect, LockScope, Op, Removal, SourceAttrs, XattrChange};
 
 fn link(at: &str) -> Op {
@@ -444,6 +444,16 @@ fn a_marker_with_an_id_goes_only_to_that_directory() {
         shard.rejected_with(put_marker(at, own), Reason::DirReplaced);
     }
     assert_eq!(shard.op(put_marker("/b/d", own)).effect, Effect::Changed);
+}
+
+#[test]
+fn only_the_directory_with_the_id_is_made_implicit() {
+    let mut shard = bucket();
+    let own = Some(shard.mkdir("/b/d").etag.id);
+    shard.op(put_marker("/b/other", Absent));
+    shard.rejected_with(on_key("/b/other", MakeImplicit(own)), Reason::DirReplaced);
+    shard.op(on_key("/b/d", MakeImplicit(own)));
+    assert_eq!(shard.names("/b"), ["other"]);
 }
 
 #[test]

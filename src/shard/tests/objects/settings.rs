@@ -127,7 +127,7 @@ fn only_the_bits_of_users_who_reach_a_directory_are_its_own() {
             is_own,
             "{mode:o}"
         );
-        shard.op(on_key("/b/d", ObjectStep::MakeImplicit));
+        shard.op(on_key("/b/d", ObjectStep::MakeImplicit(None)));
         assert_eq!(shard.origin("/b/d"), Some(DirOrigin::Implicit));
     }
 }

@@ -51,7 +51,10 @@ pub fn documents(log: &mut Recorder) {
     log.op("make k private", on_object(VersionStep::SetAcl(None)));
     log.op("mkdir /b/d", mkdir("/b/d"));
     log.op("put d/k", put_object("/b/d/k", "k", Absent));
-    log.op("make d implicit", on_key("/b/d", ObjectStep::MakeImplicit));
+    log.op(
+        "make d implicit",
+        on_key("/b/d", ObjectStep::MakeImplicit(None)),
+    );
     log.set.client.user = bob();
     log.op("bob removes the policy", set(DocumentKind::Policy, None));
     log.set.client.user = admin();
