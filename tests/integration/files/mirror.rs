@@ -8,6 +8,7 @@ use crate::support::cluster::{HEALTHY_WITHIN, KillOnDrop, free_address};
 use crate::support::{CommandResult, Node, bytes, until};
 use dfs_client::types::{Name, Precondition, ReadLevel, SnapshotOrigin};
 use dfs_client::{AttrChanges, Code, HandleOptions, LockOptions, MirrorOptions, Op, OpIds};
+use dfs_client::{Progress, TreeChange};
 use serde_json::Value;
 use std::process::{Command, Stdio};
 use tokio::sync::Notify;
@@ -392,6 +393,51 @@ async fn a_private_directory_that_is_swapped_in_during_a_run_keeps_its_owner_and
         dfs(&b, &format!("--identity ann.dfs cat {at}/text")).fails(5);
         assert_eq!(dfs(&b, &format!("ls {at}")).ok(), "text\n");
     }
+}
+
+/// Puts an empty directory in the place of `/m/z`, from the start of a run until it changes `z`.
+struct HideWhileListed<'a>(&'a Node);
+
+impl Progress for HideWhileListed<'_> {
+    fn planned(&self, _: TreeChange, entry: &str) {
+        match entry {
+            "." => script(self.0, "mv /m/z /m/aside; mkdir /m/z"),
+            "z" => script(self.0, "rmdir /m/z; mv /m/aside /m/z"),
+            _ => {}
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_private_directory_that_is_away_while_a_full_run_lists_it_stays_private() {
+    let [a, b] = two_sites();
+    add_ann(&a, 2_001);
+    add_ann(&b, 2_001);
+    // These put `z` in the third batch, which is listed only after the first has been planned.
+    for number in 0..2_100 {
+        a.write(&format!("many/{number}"), b"");
+    }
+    script(
+        &a,
+        "put -r many /t; mkdir /t/z; chown ann /t/z; chmod 751 /t",
+    );
+    script(
+        &b,
+        "mkdir -p /m/z; put text /m/z/; chmod 700 /m/z; chmod 755 /m",
+    );
+    let (source, target) = tokio::join!(connect(&a), connect(&b));
+    let [from, to] = ["/t", "/m"].map(path);
+    let options = MirrorOptions {
+        force: true,
+        ..MirrorOptions::default()
+    };
+    let race = HideWhileListed(&b);
+    let raced = source
+        .snapshots()
+        .mirror(&from, &target, &to, &options, &race);
+    assert!(!raced.await.is_ok_and(|report| report.snapshot.is_some()));
+    assert_eq!(dfs(&b, "ls /m/z").ok(), "text\n");
+    dfs(&b, "--identity ann.dfs cat /m/z/text").fails(5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
