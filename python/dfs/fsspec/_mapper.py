@@ -6,7 +6,7 @@ from fsspec import FSMap
 
 
 class Mapper(FSMap):
-    """Unlike its base class, it takes no key for a pattern, and hides no failure of a removal."""
+    """Unlike its base class, it takes no key for a pattern, and never removes its directory."""
 
     def __reduce__(self):
         return Mapper, super().__reduce__()[1]

@@ -24,6 +24,9 @@ def assert_all_reads_raise(fs, expected):
         lambda: fs.get_mapper("/d").getitems(["f"], on_error="omit"),
         lambda: fs.get_mapper("/d").__delitem__("f"),
         lambda: fs.get_mapper("/d").clear(),
+        # `fsspec.get_mapper` returns this class.
+        lambda: fsspec.FSMap("/d", fs).__delitem__("f"),
+        lambda: fsspec.FSMap("/d", fs).clear(),
     ]:
         with pytest.raises(expected) as raised:
             call()
