@@ -15,12 +15,16 @@ pub(super) async fn select(
     manifest: &mut Manifest,
     with_keys: bool,
 ) -> Result<()> {
-    if let Some(accounts) = &mut manifest.accounts
-        && !accounts.keys.is_empty()
-        && !with_keys
-    {
-        accounts.keys.clear();
-        print_note("the backup has access keys, which only --keys restores");
+    if let Some(accounts) = &mut manifest.accounts {
+        if with_keys && accounts.keys.is_empty() {
+            print_note(
+                "the backup has no access keys, which only `dfs backup create --keys` saves; give each \
+                 application a new one from `dfs key create`",
+            );
+        } else if !with_keys && !accounts.keys.is_empty() {
+            accounts.keys.clear();
+            print_note("the backup has access keys, which only --keys restores");
+        }
     }
     for note in leave_out_revoked(client, repository, manifest).await? {
         print_note(note);

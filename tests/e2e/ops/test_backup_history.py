@@ -314,6 +314,13 @@ def test_keys_need_an_administrators_certificate_and_an_encrypted_repository(own
     assert b"only an administrator" in cluster.dfs(*by_ann, status=5).stderr
 
 
+def test_a_restore_of_keys_says_that_the_backup_has_none(own_cluster, tmp_path):
+    own_cluster.dfs("backup", "create", "/", tmp_path / "repository")
+    restore = ["backup", "restore", "-n", "--accounts", tmp_path / "repository", "latest", "dfs:/"]
+    assert b"no access keys" not in own_cluster.dfs(*restore).stderr
+    assert b"the backup has no access keys" in own_cluster.dfs(*restore, "--keys").stderr
+
+
 @pytest.mark.slow
 def test_a_restore_gives_back_no_access_that_was_revoked(new_cluster, tmp_path):
     old, new = new_cluster(1), new_cluster(1)
