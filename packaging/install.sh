@@ -154,7 +154,7 @@ check_format() {
     local level
     level=$(sed -n 's/^level = "\(.*\)"$/\1/p' "$root$DATA/node" 2>/dev/null) || true
     printf '%s\n' "$level" $FEATURE_LEVEL | sort -CV ||
-        fail "$DATA is finalized for dfs $level, so nothing was installed; use that version or a newer one"
+        fail "$DATA is finalized for dfs $level, which cannot be rolled back, so nothing was installed; use that version or a newer one"
 }
 
 # put MODE TARGET: replaces a file atomically with standard input. Returns 1 if it is unchanged.

@@ -386,7 +386,8 @@ async fn restore_setting(client: &Client, name: &str, value: &str) -> Result<()>
 }
 
 fn conflict(message: String) -> Error {
-    let hint = "restore into a cluster without other users and groups, or leave out --accounts";
+    let hint =
+        "restore into a cluster that has never had other users or groups, or leave out --accounts";
     Error::new(Code::Conflict, message).hint(hint)
 }
 

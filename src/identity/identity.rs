@@ -58,7 +58,7 @@ impl Identity {
         let text = read_text(path)?.ok_or_else(|| {
             Error::new(Code::Denied, "no identity (the file does not exist)")
                 .at(path.display())
-                .hint("name another file with --identity; a node keeps one in DIR/admin.dfs")
+                .hint("name another file with --identity; on a node, `dfs login --data DIR` makes one")
         })?;
         Self::parse(path, &text)
     }

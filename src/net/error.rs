@@ -35,7 +35,7 @@ const REASON_BYTES_MAX: usize = 256;
 
 /// An identity from a retired CA looks like one of another cluster.
 const WRONG_IDENTITY_HINT: &str = "check the address, or name the right identity with --identity; \
-                                   if the cluster's CA was rotated, get a new token";
+                                   if the cluster was created again or its CA was rotated, get a new token";
 
 /// For a node that accepts no connections for now. It may be the only one.
 const LATER_HINT: &str = "try again later, or try another node";

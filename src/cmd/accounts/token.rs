@@ -171,6 +171,9 @@ async fn create(args: Create, cx: &Context) -> Outcome {
         // A script captures the token, and often logs standard error.
         command = command.replace(&token, "TOKEN");
     }
+    if for_node {
+        command += " (for the service: ./install.sh --join HOST)";
+    }
     cx.out.line(&token)?;
     cx.advise(format_args!(
         "valid for one use within {}: {command}",

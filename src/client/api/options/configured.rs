@@ -56,8 +56,8 @@ fn no_identity(path: &Path) -> Error {
         path.display()
     );
     Error::new(Code::Denied, why).hint(
-        "log in with `dfs login HOST:PORT --token T`, pass an identity with --identity FILE, or \
-         start a new cluster with `dfs serve`",
+        "log in with `dfs login HOST:PORT --token T` or, on a node, `dfs login --data DIR`; pass an \
+         identity with --identity FILE; or start a new cluster with `dfs serve`",
     )
 }
 
@@ -72,8 +72,8 @@ mod tests {
         assert_eq!(
             error.to_string(),
             "no identity to connect with (/x does not exist); log in with `dfs login HOST:PORT \
-             --token T`, pass an identity with --identity FILE, or start a new cluster with `dfs \
-             serve`"
+             --token T` or, on a node, `dfs login --data DIR`; pass an identity with --identity FILE; \
+             or start a new cluster with `dfs serve`"
         );
     }
 
