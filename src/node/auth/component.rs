@@ -28,7 +28,7 @@ pub(crate) struct Auth {
     pub(super) local: Arc<Local>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) cluster: Arc<Cluster>,
-    pub(super) identity: Identity,
+    pub(super) identity: Arc<Identity>,
     pub(super) key_index: KeyIndex,
     /// The cipher of access keys that was last used, with the certificate of its CA.
     pub(super) key_cipher: RwLock<Option<(Bytes, AccessKeyCipher)>>,
@@ -52,6 +52,10 @@ impl Auth {
         cluster: Arc<Cluster>,
         identity: Identity,
     ) -> Arc<Auth> {
+        let identity = Arc::new(identity);
+        let files = identity.clone();
+        let raise = Arc::new(move |level: FeatureLevel| files.raise_level(level));
+        cluster.peers().set_dir_level(identity.level(), raise);
         Arc::new(Auth {
             env: local.env.clone(),
             audit: AuditLog::new(local.env.clone(), &local.data),
@@ -76,12 +80,6 @@ impl Auth {
     ) -> T {
         let auth = self.clone();
         self.env.run_blocking(move || work(&auth)).await
-    }
-
-    /// Durably raises the level of the data directory to at least this one, and returns it.
-    pub(crate) async fn raise_level(self: &Arc<Self>, level: FeatureLevel) -> Result<FeatureLevel> {
-        self.with_files(move |auth| auth.identity.raise_level(level))
-            .await
     }
 
     /// Returns this node's audit log.

@@ -72,6 +72,14 @@ impl Identity {
         !self.keks.lock().is_empty() && !self.are_keks_wrong.load(Ordering::Relaxed)
     }
 
+    /// Returns the level of the data directory.
+    pub(super) fn level(&self) -> FeatureLevel {
+        let files = self.files.lock();
+        files
+            .as_ref()
+            .map_or(FeatureLevel::OLDEST, |(files, _)| files.meta.level)
+    }
+
     /// Durably raises the level of the data directory to at least this one, and returns it.
     pub(super) fn raise_level(&self, level: FeatureLevel) -> Result<FeatureLevel> {
         let mut files = self.files.lock();

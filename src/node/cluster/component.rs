@@ -196,8 +196,10 @@ impl Cluster {
         self.tickets().signer(user, self.ticket_time())
     }
 
-    /// Installs a cluster view if it is newer than the current one.
+    /// Installs a cluster view if it is newer than the current one. Records its feature level first,
+    /// because this node then writes at that level.
     pub async fn install_view(&self, view: ClusterView) -> Result<()> {
+        self.peers.adopt_level(&view.extensions).await?;
         if self.views.install(&self.env, view, &self.tickets).await? {
             self.propagate_view(&[]);
         }

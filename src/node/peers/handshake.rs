@@ -5,7 +5,7 @@ use crate::peers::{DIAL_TIMEOUT, Peers};
 use bytes::Bytes;
 use dfs_core::config;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Extensions, NodeId};
+use dfs_core::types::NodeId;
 use dfs_net::Connection;
 use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{HandshakeRequest, HandshakeResponse, Incarnation};
@@ -14,6 +14,16 @@ use dfs_proto::{HandshakeRequest, HandshakeResponse, Incarnation};
 const ADDRESS_BYTES_MAX: usize = 300;
 
 impl Peers {
+    /// Records the feature level of a connecting node, and then handles its handshake.
+    pub async fn answer_handshake(
+        &self,
+        node: NodeId,
+        request: &HandshakeRequest,
+    ) -> Result<HandshakeResponse> {
+        self.adopt_level(&request.extensions).await?;
+        Ok(self.handle_handshake(node, request))
+    }
+
     /// Handles the handshake of a connecting node. The response includes that node's newest known
     /// incarnation, even if the connecting one is superseded.
     pub fn handle_handshake(&self, node: NodeId, request: &HandshakeRequest) -> HandshakeResponse {
@@ -32,7 +42,7 @@ impl Peers {
             cluster_incarnation: self.cluster_incarnation.lock().unwrap_or_default(),
             time: self.clock.now(),
             clock: self.wall_clock.read(),
-            extensions: Extensions::default(),
+            extensions: self.handshake_extensions(),
         }
     }
 
@@ -134,7 +144,7 @@ impl Peers {
             address: self.address.read().clone(),
             time: self.clock.now(),
             padding: Bytes::new(),
-            extensions: Extensions::default(),
+            extensions: self.handshake_extensions(),
         }
     }
 
@@ -161,6 +171,7 @@ impl Peers {
             self.wall_clock.record(node, response.clock);
             self.wall_clock.adopt(response.clock, sent_ms);
         }
+        self.adopt_level(&response.extensions).await?;
         Ok(response.incarnation)
     }
 }

@@ -10,8 +10,8 @@
 //! incarnation of itself runs on an old or duplicated data directory, and stops
 //! ([`Peers::on_superseded`]).
 //!
-//! The handshake also carries cluster time (`clock`), majority time (`wall_clock`) and the
-//! cluster's incarnation.
+//! The handshake also carries cluster time (`clock`), majority time (`wall_clock`), the
+//! cluster's incarnation and the feature level (`level`).
 //!
 //! Addresses normally come from the cluster view. If several nodes move at once, they may be unable
 //! to elect the root leader that would register their new addresses. Each node therefore announces
@@ -20,6 +20,7 @@
 
 mod clock;
 mod handshake;
+mod level;
 mod link_rate;
 mod link_state;
 mod links;
@@ -30,6 +31,7 @@ pub(crate) mod wall_clock;
 pub(crate) use responses::{ensure_result_count, reply_frame};
 
 use crate::peers::clock::ClusterClock;
+use crate::peers::level::DirLevel;
 use crate::peers::link_state::PeerLink;
 use crate::peers::unanswered::Unanswered;
 use crate::peers::wall_clock::WallClock;
@@ -59,7 +61,8 @@ const DIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// A node is far if its round trip is longer than this.
 pub(crate) const FAR_BEYOND: Duration = Duration::from_millis(10);
 
-/// Called when this node learns of a newer incarnation of itself, or of a cluster without it.
+/// Called when this node learns of a newer incarnation of itself, of a cluster without it, or of
+/// a feature level that it is too old for.
 pub type OnSuperseded = Arc<dyn Fn(&Error) + Send + Sync>;
 
 /// The addresses of, and connections to, all other nodes.
@@ -69,6 +72,7 @@ pub struct Peers {
     incarnation: Incarnation,
     /// The cluster's incarnation as this node knows it; `None`: it has only just joined.
     cluster_incarnation: Mutex<Option<ClusterIncarnation>>,
+    dir_level: Mutex<DirLevel>,
     clock: ClusterClock,
     pub wall_clock: Arc<WallClock>,
     /// This node's advertised address.
@@ -128,6 +132,7 @@ impl Peers {
             clock: ClusterClock::new(&env),
             wall_clock,
             cluster_incarnation: Mutex::default(),
+            dir_level: Mutex::default(),
             env,
             me,
             incarnation,

@@ -147,9 +147,10 @@ impl Node {
         call: PeerRequest,
     ) -> Result<PeerResponse> {
         match call {
-            PeerRequest::Handshake(request) => Ok(PeerResponse::Handshake(
-                self.cluster.peers().handle_handshake(from, &request),
-            )),
+            PeerRequest::Handshake(request) => {
+                let response = self.cluster.peers().answer_handshake(from, &request);
+                response.await.map(PeerResponse::Handshake)
+            }
             PeerRequest::Raft(messages) => Ok(PeerResponse::Raft(
                 self.replicas.handle_raft_batch(messages).await,
             )),

@@ -5,7 +5,8 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{Extension, Extensions, FeatureLevel, NodeId};
 use serde::{Deserialize, Serialize};
 
-/// The cluster's feature level, in the cluster record.
+/// The cluster's feature level, in the cluster record. In a handshake, that of the sender's data
+/// directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterLevel(pub FeatureLevel);
 

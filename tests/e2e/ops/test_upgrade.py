@@ -10,6 +10,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import textwrap
 
 import pytest
@@ -211,6 +212,36 @@ def test_a_node_has_the_level_of_its_cluster_and_a_new_cluster_that_of_its_progr
         assert status["level"] != older.json("upgrade", "status")["level"]
         assert created.stop() == 0
         assert b"is finalized for dfs" in older.dfs(*serve(created.data), binary=old, status=1).stderr
+
+
+def test_a_directory_that_is_restored_from_before_the_finalizing_gets_the_level(new_cluster, tmp_path):
+    old, new = os.environ["DFS"], releases.next_binary()
+    cluster = new_cluster(3)
+    for node in cluster.nodes:
+        cluster.wait_until_healthy(180)
+        assert node.stop() == 0
+        node.binary = new
+        node.start()
+    cluster.wait_until_healthy(180)
+    node = cluster.nodes[-1]
+    copy = tmp_path / "copy"
+    node.process.send_signal(signal.SIGSTOP)
+    try:
+        run("cp", "-a", "--sparse=always", node.data, copy)
+    finally:
+        node.process.send_signal(signal.SIGCONT)
+    until(lambda: cluster.json("upgrade", "status")["state"] == "ready", "all nodes respond")
+    level = cluster.json("upgrade", "finalize")["level"]
+    node.kill()
+    shutil.rmtree(node.data)
+    shutil.move(copy, node.data)
+    is_recorded = lambda: f'level = "{level}"' in (node.data / "node").read_text()
+    assert not is_recorded()
+
+    node.start()
+    assert is_recorded()
+    node.kill()
+    assert b"is finalized for dfs" in cluster.dfs(*serve(node.data), binary=old, status=1).stderr
 
 
 def test_the_guide_moves_the_data_of_0_31_to_a_new_cluster(clusters, tmp_path):

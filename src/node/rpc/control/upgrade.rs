@@ -4,7 +4,8 @@
 //! 2. Every node records that level in its data directory, which an older program then refuses.
 //! 3. One entry in the root group's log raises the cluster's level.
 //!
-//! So no node stores anything of a level that it has not recorded, however old its view is.
+//! So no node stores anything of a level that it has not recorded, however old its view is. A directory
+//! that is restored from an earlier copy gets the level from its first handshake (`peers::level`).
 
 use crate::node::Node;
 use dfs_core::error::{Code, Error, Result};
@@ -108,7 +109,7 @@ impl Node {
         if level > FeatureLevel::current() {
             return Err(Error::new(Code::Conflict, format!("it runs dfs {version}")));
         }
-        let recorded = self.auth.raise_level(level).await?;
+        let recorded = self.cluster.peers().record_level(level).await?;
         Ok(NodeLevel { version, recorded })
     }
 }

@@ -3,13 +3,14 @@
 use crate::caller::Caller;
 use crate::tests::{TestProcess, run};
 use dfs_core::codec;
-use dfs_core::error::Code;
+use dfs_core::error::{Code, Error};
 use dfs_core::types::{Feature, FeatureLevel, NodeId};
 use dfs_env::sim::SimDisk;
 use dfs_proto::upgrade::{ClusterLevel, LevelRequest};
-use dfs_proto::{NodeInfo, NodeState};
+use dfs_proto::{HandshakeRequest, NodeInfo, NodeState, PeerRequest};
 use dfs_root::RootCommand;
 use dfs_shard::STATE_MACHINE_VERSION;
+use std::sync::Arc;
 
 const OLDER: &str = "0.30.1";
 const OWN: &str = env!("CARGO_PKG_VERSION");
@@ -68,6 +69,31 @@ fn a_node_that_was_rolled_back_after_the_check_does_not_record_the_new_level() {
         let request = LevelRequest::Record(FeatureLevel::of("99.0"));
         let error = process.node.own_level(request).await.unwrap_err();
         assert_eq!(error.code, Code::Conflict);
+        process.stop();
+    });
+}
+
+#[test]
+fn a_node_accepts_no_handshake_and_no_view_of_a_level_that_it_cannot_record() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(4)).await.unwrap();
+        let node = &process.node;
+        let peers = node.cluster.peers();
+        let older = FeatureLevel::of(OLDER);
+        let handshake = || {
+            let request = PeerRequest::Handshake(HandshakeRequest::default());
+            node.handle_peer_request(NodeId(2), request)
+        };
+        let fail = |_: FeatureLevel| Err::<FeatureLevel, Error>(Error::failed("the disk is full"));
+        peers.set_dir_level(older, Arc::new(fail));
+        assert_eq!(handshake().await.unwrap_err().code, Code::Unavailable);
+        let mut view = (*node.cluster.view().cluster).clone();
+        view.version += 100;
+        node.cluster.install_view(view).await.unwrap_err();
+
+        peers.set_dir_level(older, Arc::new(Ok::<FeatureLevel, Error>));
+        handshake().await.unwrap();
+        assert_eq!(peers.record_level(older).await, Ok(FeatureLevel::OLDEST));
         process.stop();
     });
 }
