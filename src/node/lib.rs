@@ -67,6 +67,7 @@ mod work_limits;
 
 pub use auth::enroll::enroll;
 pub use auth::local_login::identity_from_data_dir;
+pub use boot::chunk_disks::separate_dirs;
 pub use boot::discovery::login::token_for_secret;
 pub use boot::handle::NodeHandle;
 pub use boot::serve::{Server, serve};

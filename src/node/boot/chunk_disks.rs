@@ -8,7 +8,9 @@ use dfs_env::kv::LmdbEngine;
 use dfs_env::real::{RealDisk, RealSpawn};
 use dfs_env::{Disk, Env, KvEngine};
 use dfs_identity::{DirLock, NodeMeta};
-use dfs_store::chunks::{DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskOwner, DiskPlan};
+use dfs_store::chunks::{
+    DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskOwner, DiskPlan, ensure_separate,
+};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -32,10 +34,7 @@ pub(super) async fn check(
     settings: &ServerSettings,
     node: Option<&NodeMeta>,
 ) -> Result<DiskPlan> {
-    let data = resolved(&settings.data)?;
-    let named: Result<Vec<PathBuf>> = settings.chunks.iter().map(|dir| resolved(dir)).collect();
-    let named = named?;
-    ensure_no_aliases(&data, &named)?;
+    let (data, named) = separate_dirs(settings)?;
     let access = Arc::new(RealDisks {
         env: env.clone(),
         lmdb_parser: settings.lmdb_parser,
@@ -43,6 +42,19 @@ pub(super) async fn check(
     });
     let predecessor = node.map_or(settings.replace, |node| node.predecessor);
     DiskPlan::adopting(env, access, &data, &named, node.map(owner), predecessor).await
+}
+
+/// Returns the resolved paths of the data directory and of the chunk directories. It opens none.
+///
+/// # Errors
+/// `usage` if two of them overlap.
+pub fn separate_dirs(settings: &ServerSettings) -> Result<(PathBuf, Vec<PathBuf>)> {
+    let data = resolved(&settings.data)?;
+    let named: Result<Vec<PathBuf>> = settings.chunks.iter().map(|dir| resolved(dir)).collect();
+    let named = named?;
+    ensure_no_aliases(&data, &named)?;
+    ensure_separate(&data, &named)?;
+    Ok((data, named))
 }
 
 /// Checks that different paths are different directories, which they need not be if a disk is

@@ -14,7 +14,7 @@
 
 pub(crate) mod advertise;
 pub(crate) mod assemble;
-mod chunk_disks;
+pub(crate) mod chunk_disks;
 pub(crate) mod clone_check;
 mod components;
 pub(crate) mod config;

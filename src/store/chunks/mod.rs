@@ -111,6 +111,7 @@ pub use disks::SimDisks;
 pub use disks::{
     ChunkCheckReport, ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskChange, DiskLock,
     DiskMonitor, DiskOwner, DiskPlan, DiskReport, DiskWriter, MonitoredDisk, Stall,
+    ensure_separate,
 };
 pub use disks::{DiskScrub, ScrubDisk, ScrubStep};
 pub use disks::{Reservation, WholeFragment, reserved_bytes};

@@ -89,12 +89,16 @@ fn config_check_rejects_what_a_start_rejects_and_touches_nothing() {
     let start = format!("[server]\ndata = \"data\"\ns3 = \"{at}\"\n");
     node.write("good.toml", start.as_bytes());
     let same_port = format!("http = \"{at}\"");
+    let wildcard = format!("http = \"0.0.0.0:{}\"", at.port());
     for (more, cause) in [
         ("memroy = \"1GiB\"", "unknown key"),
         ("memory = \"1KiB\"", "server.memory"),
         ("tls_cert = \"good.toml\"", "needs both"),
         ("s3_domains = [\"a_b.test\"]", "no host name"),
         (same_port.as_str(), "both listen on"),
+        (wildcard.as_str(), "both listen on"),
+        (r#"chunks = ["/x/c1", "/x/c1"]"#, "named twice"),
+        (r#"chunks = ["/x/c1", "/x/c1/x"]"#, "inside the chunk"),
     ] {
         node.write("bad.toml", format!("{start}{more}").as_bytes());
         let error = node.dfs(&["config", "check", "bad.toml"]).fails(2);
@@ -102,6 +106,7 @@ fn config_check_rejects_what_a_start_rejects_and_touches_nothing() {
         let of_start = node.serve_until_exit(&["--config", "bad.toml"]).fails(2);
         assert!(of_start.contains(&error), "{of_start}");
     }
+    node.dfs(&["config", "check", "missing.toml"]).fails(3);
     // The named file replaces the configured one.
     let mut check = node.command(&["config", "check", "good.toml"]);
     command_result(check.env("DFS_CONFIG", "bad.toml").output().unwrap()).ok();

@@ -164,7 +164,7 @@ impl Gateways {
 pub(super) fn check(config: &GatewayConfig) -> Result<Option<Arc<Tls>>> {
     if let Some(address) = config.s3 {
         dfs_gateway_s3::check_domains(&config.s3_domains)?;
-        if config.http == Some(address) && address.port() != 0 {
+        if config.http.is_some_and(|http| share_port(http, address)) {
             let error = Error::usage(format!("S3 and the HTTP API both listen on {address}"));
             return Err(error.hint("give each a port of its own"));
         }
@@ -181,6 +181,16 @@ pub(super) fn check(config: &GatewayConfig) -> Result<Option<Arc<Tls>>> {
             Err(error.hint("give --tls-cert and --tls-key"))
         }
     }
+}
+
+/// Returns whether only one of two addresses can be bound. `[::]` includes the IPv4 addresses.
+fn share_port(one: SocketAddr, other: SocketAddr) -> bool {
+    let includes = |wide: SocketAddr, narrow: SocketAddr| {
+        let wide = wide.ip().to_canonical();
+        let narrow = narrow.ip().to_canonical();
+        wide == narrow || (wide.is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4()))
+    };
+    one.port() != 0 && one.port() == other.port() && (includes(one, other) || includes(other, one))
 }
 
 /// Implements `--health-check`.
@@ -244,5 +254,28 @@ impl LocalNode for Local {
 
     fn ensure_ready(&self) -> Result<()> {
         self.0.ensure_ready()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_takes_the_port_of_every_address_that_it_includes() {
+        for (one, other, expected) in [
+            ("127.0.0.1:80", "0.0.0.0:80", true),
+            ("127.0.0.1:80", "[::]:80", true),
+            ("127.0.0.1:80", "[::ffff:127.0.0.1]:80", true),
+            ("127.0.0.1:80", "127.0.0.2:80", false),
+            ("[::1]:80", "0.0.0.0:80", false),
+            ("0.0.0.0:80", "0.0.0.0:81", false),
+            ("0.0.0.0:0", "0.0.0.0:0", false),
+        ] {
+            let one: SocketAddr = one.parse().unwrap();
+            let other: SocketAddr = other.parse().unwrap();
+            assert_eq!(share_port(one, other), expected, "{one} {other}");
+            assert_eq!(share_port(other, one), expected, "{other} {one}");
+        }
     }
 }

@@ -229,11 +229,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
 }
 
-/// Checks the settings as far as that needs no directory and no port. Returns them with their defaults,
+/// Checks the settings as far as that opens no directory and no port. Returns them with their defaults,
 /// and the certificate of the gateways.
 pub(super) fn check(config: &ServerConfig) -> Result<(ServerSettings, Option<Arc<Tls>>)> {
     let tls = gateways::check(&config.gateway)?;
-    Ok((config.clone().settings(&env_var)?, tls))
+    let settings = config.clone().settings(&env_var)?;
+    dfs_node::separate_dirs(&settings)?;
+    Ok((settings, tls))
 }
 
 /// Overrides the server settings with the flags.

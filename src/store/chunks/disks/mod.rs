@@ -73,7 +73,7 @@ pub use disk::reserved_bytes;
 pub use files::DiskOwner;
 pub use hung::MonitoredDisk;
 pub use lookup::ChunkCheckReport;
-pub use plan::DiskPlan;
+pub use plan::{DiskPlan, ensure_separate};
 pub use report::DiskReport;
 pub use scrub::{DiskScrub, ScrubDisk, ScrubStep};
 pub use set::ChunkDisks;

@@ -264,7 +264,7 @@ fn adopt(
 
 /// Checks that no directory is named twice or contains another, and that none collides with the
 /// contents of the data directory.
-pub(super) fn ensure_separate(data: &Path, named: &[PathBuf]) -> Result<()> {
+pub fn ensure_separate(data: &Path, named: &[PathBuf]) -> Result<()> {
     if named.len() > DISKS_MAX {
         let why = format!("too many chunk directories (at most {DISKS_MAX})");
         return Err(Error::usage(why).hint("run several nodes on this machine"));
