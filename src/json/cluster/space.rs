@@ -65,7 +65,8 @@ pub struct DfJson {
     /// The redundancies that are in use or still on the disks, the default first.
     pub by_redundancy: Vec<RedundancySpaceJson>,
     /// The mean rate at which `available` has fallen in the last day, without the effects of added or
-    /// removed nodes and disks. Negative if it has risen; `null` until ten minutes are measured.
+    /// removed nodes and disks. Negative if it has risen; `null` until ten minutes are measured,
+    /// and while chunks have been moving for more than ten minutes.
     pub growth_per_day: Option<i64>,
     /// The time over which that rate was measured.
     pub growth_observed_ms: Option<u64>,

@@ -91,7 +91,8 @@ impl Status {
         if let Some(found) = &*self.weak_policies.lock() {
             extensions.set(found);
         }
-        if let Some(growth) = self.vitals.lock().growth.growth() {
+        let now = self.env.clock.now();
+        if let Some(growth) = self.vitals.lock().growth.growth(now) {
             extensions.set(&growth);
         }
         extensions

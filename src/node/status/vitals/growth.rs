@@ -13,6 +13,8 @@ pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 const WINDOW: Duration = Duration::from_millis(Growth::DAY_MS);
 /// With less, one upload would decide the rate.
 const OBSERVED_MIN: Duration = Duration::from_secs(600);
+/// The rate is unknown if no step has counted for longer: the cluster may be filling unobserved.
+const UNOBSERVED_MAX: Duration = Duration::from_secs(600);
 /// A disk was resized if the capacity changes by more than one part in this many. That of some file
 /// systems varies a little all the time.
 const RESIZED_PARTS: u64 = 100;
@@ -59,9 +61,10 @@ impl GrowthHistory {
         self.latest
     }
 
-    /// Returns the mean rate as of the newest sample; `None`: too little was observed.
-    pub fn growth(&self) -> Option<Growth> {
-        self.growth
+    /// Returns the mean rate as of the newest sample; `None`: too little was observed, or nothing lately.
+    pub fn growth(&self, now: Duration) -> Option<Growth> {
+        let newest = self.steps.back()?;
+        self.growth.filter(|_| now <= newest.end + UNOBSERVED_MAX)
     }
 
     fn mean(&self) -> Option<Growth> {
@@ -140,7 +143,7 @@ mod tests {
                 self.pass(1, bytes_per_minute);
                 self.sample(true);
             }
-            self.history.growth().map(|it| it.bytes_per_day)
+            self.history.growth(self.now).map(|it| it.bytes_per_day)
         }
     }
 
@@ -182,11 +185,26 @@ mod tests {
                     }
                 }
                 model.sample(true);
-                let found = model.history.growth().map(|it| it.bytes_per_day);
+                let found = model.history.growth(model.now).map(|it| it.bytes_per_day);
                 prop_assert!(found.is_none_or(|it| it == rate * MINUTES_PER_DAY), "{:?}", found);
             }
             prop_assert_eq!(model.run(10, rate), Some(rate * MINUTES_PER_DAY));
         }
+    }
+
+    #[test]
+    fn the_rate_is_unknown_while_no_step_counts() {
+        let mut model = Model::new();
+        assert_eq!(model.run(60, 0), Some(0));
+        for minute in 1..=30 {
+            model.pass(1, 100);
+            model.sample(false);
+            assert_eq!(model.history.growth(model.now).is_some(), minute <= 10);
+        }
+        assert_eq!(model.run(2, 0), Some(0));
+        // No sample arrives.
+        model.pass(11, 100);
+        assert_eq!(model.history.growth(model.now), None);
     }
 
     #[test]
@@ -200,6 +218,6 @@ mod tests {
         assert_eq!(model.history.steps.len(), 1_440);
         model.pass(1_441, 5);
         model.sample(true);
-        assert_eq!(model.history.growth(), None);
+        assert_eq!(model.history.growth(model.now), None);
     }
 }
