@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Has a release write three small data directories with every feature, and stores them with what it has
-# read from them as testdata/frozen/LEVEL.tar.zst. Each later build must read the same. Run it once for
-# each feature level, and never again once that level is released.
+# read from them as testdata/frozen/LEVEL.tar.zst, and likewise a backup in backups/ there. Each later build
+# must read the same. Run it once for each feature level, and never again once that level is released.
 #
 # Usage: scripts/freeze.sh BINARY
 #

@@ -12,7 +12,7 @@
 # PYTHON_EXTENSION likewise names a libdfs_python.so, and NEXT_DFS a build of scripts/next-level.sh.
 # MOUNT_FLAGS=--write-behind runs the mounts in that mode, and MOUNT_PID_NAMESPACE=1 each in a
 # pid namespace of its own, as in a container.
-# DFS_BLESS=1 rewrites the golden lists of the metrics and of the Python API.
+# DFS_BLESS=1 extends the golden lists of metrics, flags, settings and the Python API.
 # FAIL_ON_SKIP=1 fails the run if a test is skipped, for example without root, FUSE or a browser.
 #
 # Example: tests/e2e/run.sh s3/test_programs.py -k restic

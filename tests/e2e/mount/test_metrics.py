@@ -4,7 +4,7 @@ import ctypes
 import os
 import re
 
-from e2e.harness import REPOSITORY, errno_of, opened, until
+from e2e.harness import REPOSITORY, errno_of, golden, opened, until
 
 
 def test_requests_caches_and_open_files_are_counted(new_mount, a):
@@ -24,13 +24,14 @@ def test_requests_caches_and_open_files_are_counted(new_mount, a):
     until(lambda: mount.metric("dfs_mount_open_files") == 0, "the release of the file")
 
 
-def test_all_metrics_are_documented_and_fit_the_length_that_was_announced(new_mount, tmp_path):
+def test_all_metrics_are_recorded_and_documented_and_fit_the_length_that_was_announced(new_mount, tmp_path):
     mount = new_mount("--cache-dir", tmp_path)
     length = ctypes.CDLL(None).getxattr(bytes(mount.path), b"dfs.metrics", None, 0)
     assert "dfs.metrics" not in os.listxattr(mount.path)
     assert not (mount.path / "missing").exists()
     text = os.getxattr(mount.path, "dfs.metrics").decode()
     assert len(text) <= length
+    golden.compare("mount-metrics.txt", golden.metric_lines(text))
     names = {re.sub("_(bucket|sum|count)$", "", name) for name in re.findall(r"(?m)^\w+", text)}
     guide = (REPOSITORY / "docs/reference/metrics.md").read_text()
     assert [name for name in names if f"`{name}`" not in guide] == []

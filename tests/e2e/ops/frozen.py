@@ -1,12 +1,14 @@
-"""Writes and opens the clusters in testdata/frozen/. scripts/freeze.sh runs this module.
+"""Writes and opens the clusters and backups in testdata/frozen/. scripts/freeze.sh runs this module.
 
 A cluster is written with a clock far in the future, so none of its certificates, keys, retentions and
 lifecycle rules is ever due. Its trash, locks and uploads expire by shard time, which stands still meanwhile.
+A backup is written with the real clock, because a restore refuses a retention of more than 100 years.
 """
 
 import base64
 import contextlib
 import datetime
+import functools
 import hashlib
 import json
 import os
@@ -31,7 +33,10 @@ from e2e.harness.provider import Provider
 from e2e.kubernetes.csi import Plugin, capability
 
 DIRECTORY = REPOSITORY / "testdata/frozen"
+BACKUPS = DIRECTORY / "backups"
 DAYS_AHEAD = 170 * 365
+# How long keys and retentions last, so that those in a backup do not end.
+LIFETIME = f"{99 * 365}d"
 ARCHIVE_BYTES_MAX = 500_000
 NODE_ENV = {"DFS_LOG_SEGMENT_SIZE": "2MiB"}
 # Fields that count down, or that follow from the time of the request.
@@ -48,6 +53,8 @@ VOLATILE = {
     "waiting_since",
     "failure",
 }
+# Fields that a restore may change.
+NOT_RESTORED = {"inode", "etag", "version", "dir_version", "created", "ctime", "hash", "certificates"}
 # Directories with a file for each way in which content is stored, and their policies.
 LAYOUTS = {
     "plain": ["--keep-for", "3650d", "--trash-for", "3650d"],
@@ -55,7 +62,7 @@ LAYOUTS = {
     "coded": ["--ec", "2+1", "--ec-min-size", "128KiB"],
     "paged": ["--chunk-size", "4KiB"],
 }
-DOCUMENTS = ["policy", "lifecycle_configuration", "cors", "tagging", "notification_configuration"]
+DOCUMENTS = ["policy", "lifecycle_configuration", "cors", "tagging"]
 VOLUME = "/volumes/data"
 
 
@@ -191,7 +198,7 @@ def write_accounts(cluster):
     dfs("user", "bind", "bound", "--subject", "1")
     dfs("webhook", "set", "hook", "https://hook.test/events")
     dfs("config", "set", "offline_after", "10m")
-    dfs("key", "create", "--user", "bob", "--prefix", "/plain", "--read-only", "--ttl", "720h")
+    dfs("key", "create", "--user", "bob", "--prefix", "/plain", "--read-only", "--ttl", LIFETIME)
     cluster.login("ann")
     cluster.token()
 
@@ -236,7 +243,7 @@ def write_objects(cluster):
     )
     cluster.dfs("bucket", "create", "--object-lock", "locked")
     cluster.dfs("put", "-", "/s3/locked/record", input=b"record")
-    cluster.dfs("retention", "set", "/s3/locked/record", "--for", "365d", "--mode", "compliance")
+    cluster.dfs("retention", "set", "/s3/locked/record", "--for", LIFETIME, "--mode", "compliance")
     cluster.dfs("retention", "hold", "/s3/locked/record")
 
 
@@ -248,48 +255,97 @@ def write_unflushed(cluster):
     cluster.dfs("group", "create", "late")
 
 
-QUERIES = [
+BACKED_UP_QUERIES = [
     "ls -r /",
-    "ls -r /home/.snap/first",
-    "versions /plain/versions",
-    "undelete --list /plain",
     "xattr ls /plain/100",
     "acl get /plain",
     "ceiling get /limited",
     "quota ls",
-    "snapshot ls /home",
     "snapshot schedule ls /scheduled",
     "retention get /s3/locked/record",
-    "lock ls /limited",
-    "upload ls",
     "user ls",
     "group ls",
     "key ls",
+    "config get offline_after",
+    *(f"policy get /{name}" for name in [*LAYOUTS, "cold"]),
+]
+QUERIES = [
+    *BACKED_UP_QUERIES,
+    "ls -r /home/.snap/first",
+    "versions /plain/versions",
+    "undelete --list /plain",
+    "snapshot ls /home",
+    "lock ls /limited",
+    "upload ls",
     "sso ls",
     "webhook ls",
     "audit ls",
-    "config get offline_after",
     "ca get",
-    *(f"policy get /{name}" for name in [*LAYOUTS, "cold"]),
+]
+# The files of a directory are read by one command.
+BACKED_UP_READS = [
+    *(f"cat /{name}/*0" for name in LAYOUTS),
+    "xattr get /plain/100 user.reviewer",
+    "cat /special/one /special/two",
 ]
 
 
-def stable(value):
+def stable(value, ignored=VOLATILE):
     if isinstance(value, dict):
-        return {key: stable(it) for key, it in value.items() if key not in VOLATILE}
-    return [stable(it) for it in value] if isinstance(value, list) else value
+        return {key: stable(it, ignored) for key, it in value.items() if key not in ignored}
+    return [stable(it, ignored) for it in value] if isinstance(value, list) else value
+
+
+def hashes(cluster, reads):
+    return {read: hashlib.sha256(cluster.dfs(*read.split()).stdout).hexdigest() for read in reads}
+
+
+def call_s3(cluster, seen, name, **arguments):
+    """Adds the response to `seen`, and returns it."""
+    response = getattr(cluster.s3(), name)(Bucket="objects", **arguments)
+    del response["ResponseMetadata"]
+    if "Body" in response:
+        response["Body"] = hashlib.sha256(response["Body"].read()).hexdigest()
+    target = arguments.get("Key", "") + arguments.get("VersionId", "")
+    seen[f"{name} {target}"] = json.loads(json.dumps(response, default=str))
+    return response
+
+
+def observe_objects(cluster):
+    seen = {}
+    call = functools.partial(call_s3, cluster, seen)
+    for document in DOCUMENTS:
+        call(f"get_bucket_{document}")
+    for key in ["a/b", "completed", "folder/"]:
+        call("get_object", Key=key, ChecksumMode="ENABLED")
+    call("get_object_tagging", Key="a/b")
+    for version in call("list_object_versions")["Versions"]:
+        call("get_object", Key=version["Key"], VersionId=version["VersionId"])
+    return seen
+
+
+def observe_backed_up(cluster):
+    """Like `observe`, for what a backup has."""
+    seen = {query: cluster.json(*query.split()) for query in BACKED_UP_QUERIES}
+    # A restored key has no administrator's rights.
+    seen["key ls"] = stable(seen["key ls"], {"admin"})
+    reads = [*BACKED_UP_READS, "cat /plain/copy /plain/joined /plain/versions /ranges/* /home/kept"]
+    reads += ["cat /limited/file /s3/locked/record"]
+    seen = stable(seen, VOLATILE | NOT_RESTORED) | hashes(cluster, reads) | observe_objects(cluster)
+    # The key of a directory gets the time of the restore.
+    listed = [it for it in seen["list_object_versions "]["Versions"] if it["Key"] == "folder/"]
+    for it in [*listed, seen["get_object folder/"], seen["get_object folder/null"]]:
+        del it["LastModified"]
+    return seen
 
 
 def observe(cluster):
     """Returns the response to each query, and the hash of each content."""
     seen = {query: stable(cluster.json(*query.split())) for query in QUERIES}
-    # The files of a directory are read by one command.
-    reads = [f"cat /{name}/*0" for name in LAYOUTS]
-    reads += ["cat /plain/copy /plain/joined /plain/moved /ranges/* /home/.snap/first/kept"]
+    reads = [*BACKED_UP_READS, "cat /plain/copy /plain/joined /plain/moved /ranges/* /home/.snap/first/kept"]
     reads += [f"cat --version {number} /plain/versions" for number in range(1, 5)]
-    reads += ["xattr get /plain/100 user.reviewer", "cat /special/one /special/two"]
     reads += [f"cat {VOLUME}/.snap/csi-first/file"]
-    seen |= {read: hashlib.sha256(cluster.dfs(*read.split()).stdout).hexdigest() for read in reads}
+    seen |= hashes(cluster, reads) | observe_objects(cluster)
     seen["shards"] = sorted(shard["prefix"] for shard in cluster.json("shard", "ls"))
     seen["whoami"] = stable(cluster.json("--identity", cluster.dir / "ann.dfs", "whoami"))["user"]
     attached = cluster.dfs("--identity", cluster.dir / "volume.dfs", "cat", f"{VOLUME}/file")
@@ -297,21 +353,8 @@ def observe(cluster):
     with csi_controller(cluster) as controller:
         seen["volumes"] = MessageToDict(controller.ListVolumes())
         seen["volume snapshots"] = MessageToDict(controller.ListSnapshots())
-
-    def call(name, **arguments):
-        response = getattr(cluster.s3(), name)(Bucket="objects", **arguments)
-        del response["ResponseMetadata"]
-        if "Body" in response:
-            response["Body"] = hashlib.sha256(response["Body"].read()).hexdigest()
-        seen[f"{name} {arguments.get('Key', '')}"] = json.loads(json.dumps(response, default=str))
-        return response
-
-    for document in DOCUMENTS:
-        call(f"get_bucket_{document}")
-    for key in ["a/b", "completed", "folder/"]:
-        call("get_object", Key=key, ChecksumMode="ENABLED")
-    call("get_object_tagging", Key="a/b")
-    call("list_object_versions")
+    call = functools.partial(call_s3, cluster, seen)
+    call("get_bucket_notification_configuration")
     [upload] = call("list_multipart_uploads")["Uploads"]
     call("list_parts", Key=upload["Key"], UploadId=upload["UploadId"])
     return seen
@@ -329,13 +372,18 @@ def differences(expected, found, at=""):
         yield f"{at}: {found} instead of {expected}"
 
 
+def unpack(archive, directory):
+    """Returns what was recorded with the files."""
+    files = zstandard.decompress(archive.read_bytes())
+    subprocess.run(["tar", "-x", "--no-same-owner", "-C", directory], input=files, check=True)
+    return json.loads((directory / "recorded.json").read_text())
+
+
 @contextlib.contextmanager
 def thawed(binary, archive):
     """Yields a copy of the cluster on new ports, and what was read from it before it was frozen."""
     with Cluster(binary) as cluster:
-        files = zstandard.decompress(archive.read_bytes())
-        subprocess.run(["tar", "-x", "--no-same-owner", "-C", cluster.dir], input=files, check=True)
-        recorded = json.loads((cluster.dir / "recorded.json").read_text())
+        recorded = unpack(archive, cluster.dir)
         cluster.admin_key = Key(*recorded["key"])
         # The flags tell each node that its disk is now mounted elsewhere.
         cluster.nodes = [Node(cluster, index, chunk_flags(cluster, index), NODE_ENV) for index in range(3)]
@@ -347,6 +395,12 @@ def thawed(binary, archive):
         cluster.env |= {"DFS_CLUSTER": addresses, "DFS_IDENTITY": str(cluster.nodes[0].data / "admin.dfs")}
         until(lambda: cluster.raw("GET", "/objects").status == 200, "the gateway serves")
         yield cluster, recorded["seen"]
+
+
+def record(cluster, seen):
+    key = cluster.admin_key
+    recorded = {"key": [key.access_key, key.secret_key], "seen": seen}
+    (cluster.dir / "recorded.json").write_text(json.dumps(recorded, indent=1))
 
 
 def write_cluster(cluster):
@@ -371,13 +425,35 @@ def write_cluster(cluster):
     cluster.wait_until_healthy()
     # The webhook does not exist, so this event waits, and the cluster does not stay healthy.
     cluster.s3().put_object(Bucket="objects", Key="in/waiting", Body=b"waiting")
-    key = cluster.admin_key
-    recorded = {"key": [key.access_key, key.secret_key], "seen": observe(cluster)}
-    (cluster.dir / "recorded.json").write_text(json.dumps(recorded, indent=1))
+    record(cluster, observe(cluster))
     level = cluster.json("upgrade", "status")["level"]
     for node in cluster.nodes:
         node.kill()
     return level
+
+
+def write_backup(cluster):
+    """It is encrypted. A plain one differs only in its frames, which testdata/backup-1/ has."""
+    cluster.start(env=NODE_ENV)
+    for write in [write_accounts, write_files, write_links_and_special_files, write_objects]:
+        write(cluster)
+    key = cluster.dir / "key"
+    cluster.dfs("backup", "keygen", key)
+    cluster.dfs("backup", "create", "--keys", "--key-file", key, "/", cluster.dir / "repository")
+    record(cluster, observe_backed_up(cluster))
+
+
+def pack(archive, directory, names):
+    options = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mtime=@0"]
+    options += ["--exclude=node?/reserve", "--exclude=node?/lock", "--exclude=disk?/lock"]
+    files = subprocess.check_output(["tar", "-c", *options, "recorded.json", *names], cwd=directory)
+    assert bytes(REPOSITORY) not in files, f"a file names {REPOSITORY}"
+    parameters = zstandard.ZstdCompressionParameters.from_level(19, window_log=27, write_content_size=True)
+    packed = zstandard.ZstdCompressor(compression_params=parameters).compress(files)
+    assert len(packed) <= ARCHIVE_BYTES_MAX, f"the archive has {len(packed)} bytes"
+    archive.parent.mkdir(exist_ok=True)
+    archive.write_bytes(packed)
+    print(f"{archive.relative_to(REPOSITORY)}: {len(packed)} bytes; tests/e2e/ops/test_frozen.py checks it")
 
 
 def freeze(binary):
@@ -386,21 +462,13 @@ def freeze(binary):
     now = lambda: datetime.datetime.now(datetime.UTC) + datetime.timedelta(DAYS_AHEAD)
     with Cluster(binary) as cluster, mock.patch("botocore.auth.get_current_datetime", now):
         level = write_cluster(cluster)
-        options = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mtime=@0"]
-        names = ["recorded.json", "ann.dfs", "volume.dfs"]
+        names = ["ann.dfs", "volume.dfs"]
         for node in cluster.nodes:
             names += [node.data.name, chunk_disk(cluster, node.index).name]
-        options += ["--exclude=node?/reserve", "--exclude=node?/lock", "--exclude=disk?/lock"]
-        command = ["tar", "-c", *options, *names]
-        files = subprocess.check_output(command, cwd=cluster.dir)
-        assert bytes(REPOSITORY) not in files, f"a file names {REPOSITORY}"
-    parameters = zstandard.ZstdCompressionParameters.from_level(19, window_log=27, write_content_size=True)
-    packed = zstandard.ZstdCompressor(compression_params=parameters).compress(files)
-    assert len(packed) <= ARCHIVE_BYTES_MAX, f"the archive has {len(packed)} bytes"
-    archive = DIRECTORY / f"{level}.tar.zst"
-    DIRECTORY.mkdir(exist_ok=True)
-    archive.write_bytes(packed)
-    print(f"{archive.relative_to(REPOSITORY)}: {len(packed)} bytes; tests/e2e/ops/test_frozen.py checks it")
+        pack(DIRECTORY / f"{level}.tar.zst", cluster.dir, names)
+    with Cluster(binary) as cluster:
+        write_backup(cluster)
+        pack(BACKUPS / f"{level}.tar.zst", cluster.dir, ["key", "repository"])
 
 
 if __name__ == "__main__":

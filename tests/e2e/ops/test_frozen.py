@@ -1,16 +1,27 @@
-"""This build reads the data directories that releases have written, and keeps their metrics."""
+"""This build reads the data directories and backups that releases have written, and keeps their names."""
 
+import contextlib
 import os
 import re
+import tomllib
 
 import pytest
 
-from e2e.harness import REPOSITORY, golden, until
+from e2e.harness import REPOSITORY, Key, golden, run, tls, until
 from e2e.harness.receiver import Receiver
 
 from . import frozen
 
 ARCHIVES = sorted(frozen.DIRECTORY.glob("*.tar.zst"))
+# These are exported only for a moment, or in a state that the test does not cause. Their labels are
+# compared only if they happen to be there.
+OCCASIONAL_METRICS = {
+    "dfs_delegation_events_total",
+    "dfs_health_check",
+    "dfs_worker_last_error",
+    "dfs_worker_progress_percent",
+    "dfs_worker_queue_length",
+}
 
 
 @pytest.fixture(scope="module", params=ARCHIVES, ids=lambda archive: archive.name)
@@ -67,28 +78,43 @@ def test_the_subscription_delivers_the_event_that_was_waiting(thawed):
         assert {repr(event) for event in receiver.take(1)} == {"Put in/waiting"}
 
 
-def labels_by_metric(text):
-    histograms = set(re.findall(r"(?m)^# TYPE (\w+) histogram$", text))
-    found = {}
-    for name, labels in re.findall(r"(?m)^(\w+)(\{.*\})? ", text):
-        family = name.rpartition("_")[0]
-        names = re.findall(r'(\w+)="(?:[^"\\]|\\.)*"', labels)
-        found.setdefault(family if family in histograms else name, set()).update(set(names) - {"le"})
-    return found
+@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: archive.name)
+def test_the_backup_restores_into_a_new_cluster(archive, new_cluster, tmp_path):
+    recorded = frozen.unpack(frozen.BACKUPS / archive.name, tmp_path)
+    cluster = new_cluster()
+    cluster.dfs("key", "rm", cluster.admin_key.access_key)
+    flags = ["--archive", "--accounts", "--keys", "--key-file", tmp_path / "key"]
+    cluster.dfs("backup", "restore", *flags, tmp_path / "repository", "latest", "dfs:/")
+    cluster.admin_key = Key(*recorded["key"])
+    until(lambda: cluster.raw("GET", "/objects").status == 200, "the restored key works")
+    assert list(frozen.differences(recorded["seen"], frozen.observe_backed_up(cluster))) == []
 
 
-def test_the_exported_metrics_have_their_recorded_names_and_labels(thawed):
+def test_the_nodes_export_the_recorded_metrics_with_their_labels(thawed, tmp_path):
     cluster, *_ = thawed
-    texts = [cluster.api("GET", "/metrics", node=node.index).body.decode() for node in cluster.nodes]
-    found = labels_by_metric("\n".join(texts))
-    assert "dfs_call_seconds" in found
-    assert [name for name in found if not name.startswith(("dfs_", "process_"))] == []
     # Many metrics appear only after some event.
-    others = [line for line in golden.read("metrics.txt") if line.split()[0] not in found]
-    golden.compare("metrics.txt", others + [" ".join([name, *sorted(found[name])]) for name in found])
+    cluster.dfs("backup", "create", "/home", tmp_path / "repository")
+    cluster.dfs("mirror", "--to", cluster.env["DFS_IDENTITY"], "/home", "/mirrored")
+    cluster.dfs("stat", "--read", "stale", "/home")
+    cluster.dfs("stat", "/missing", status=3)
+    cluster.dfs("scrub", "--now")
+    recorded = {line.split()[0]: line for line in golden.read("metrics.txt")}
+    found = {}
+
+    def missing():
+        texts = [cluster.api("GET", "/metrics", node=node.index).body.decode() for node in cluster.nodes]
+        found.update((line.split()[0], line) for line in golden.metric_lines("\n".join(texts)))
+        return recorded.keys() - found.keys() - OCCASIONAL_METRICS
+
+    # The comparison below names those that do not appear.
+    with contextlib.suppress(AssertionError):
+        until(lambda: not missing(), "the metrics appear")
+    assert [name for name in found if not name.startswith(("dfs_", "process_"))] == []
+    absent = [recorded[name] for name in OCCASIONAL_METRICS - found.keys()]
+    golden.compare("metrics.txt", [*found.values(), *absent])
 
 
-def test_each_recorded_metric_is_still_defined():
+def test_each_occasional_metric_is_still_defined():
     sources = [path for path in (REPOSITORY / "src").rglob("*.rs") if "tests" not in path.parts[-3:]]
     texts = set(re.findall(r'"([a-z_{}]+)"', "".join(path.read_text() for path in sources)))
 
@@ -97,5 +123,40 @@ def test_each_recorded_metric_is_still_defined():
         splits = [(name[: it.start()], name[it.end() :]) for it in re.finditer("_", name)]
         return name in texts or any({a, b} <= texts or f"{a}_{{unit}}" in texts for a, b in splits)
 
-    names = [line.split()[0].removesuffix("_total") for line in golden.read("metrics.txt")]
-    assert [name for name in names if not is_defined(name)] == []
+    assert [name for name in OCCASIONAL_METRICS if not is_defined(name.removesuffix("_total"))] == []
+
+
+def test_the_command_line_keeps_its_verbs_flags_and_exit_statuses():
+    # A test of dfs-cmd keeps this part of the page equal to the program.
+    page = (REPOSITORY / "docs/reference/cli.md").read_text().partition("<!-- The rest is generated")[2]
+    verb = "dfs"
+    lines = {verb}
+    for row in page.splitlines():
+        if heading := re.fullmatch(r"#{3,} (dfs .*)", row):
+            verb = heading[1]
+            lines.add(verb)
+        elif flag := re.match(r"\| `(?:(-\w), )?(-[\w-]+)( <)?", row):
+            short, name, value = flag.groups()
+            lines.add(f"{verb} {name} VALUE" if value else f"{verb} {name}")
+            if short:
+                lines.add(f"{verb} {short} is {name}")
+        elif status := re.match(r"\| (\d+) \|(.*?)\|", row):
+            lines |= {f"exit {status[1]} {code}".strip() for code in ["", *re.findall(r"\w+", status[2])]}
+    golden.compare("command-line.txt", lines)
+
+
+def test_the_cluster_keeps_its_settings_and_their_units(thawed):
+    cluster, *_ = thawed
+    settings = cluster.json("config", "get")["settings"]
+    golden.compare("cluster-settings.txt", [f"{it['key']} {it['unit']}" for it in settings])
+
+
+def test_a_settings_file_with_every_key_is_accepted(tmp_path):
+    file = golden.DIRECTORY / "settings.toml"
+    # The check reads these two files. The variables override the keys, which are still parsed.
+    tls.new_authority(tmp_path)
+    env = dict(zip(["DFS_TLS_CERT", "DFS_TLS_KEY"], tls.new_server_certificate(tmp_path)))
+    run(os.environ["DFS"], "config", "check", file, env=env)
+    keys = {key for table in tomllib.loads(file.read_text()).values() for key in table}
+    page = (REPOSITORY / "docs/reference/settings.md").read_text()
+    assert keys == set(re.findall(r"(?m)^\| `(\w+)` \| `DFS_", page)), f"add each new key to {file}"
