@@ -6,30 +6,10 @@
 //! The level in the sender's view would not do, because its replicas may be ahead of its view.
 
 use crate::peers::Peers;
+use crate::peers::dir_level::{DirLevel, RaiseLevel};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{Extensions, FeatureLevel};
 use dfs_proto::upgrade::ClusterLevel;
-use std::sync::Arc;
-
-/// Durably raises the level of the data directory to at least this one, and returns it. It blocks.
-pub(crate) type RaiseLevel = Arc<dyn Fn(FeatureLevel) -> Result<FeatureLevel> + Send + Sync>;
-
-/// The level of the data directory.
-#[derive(Clone)]
-pub(super) struct DirLevel {
-    /// Never above the level on disk.
-    recorded: FeatureLevel,
-    raise: RaiseLevel,
-}
-
-impl Default for DirLevel {
-    fn default() -> Self {
-        DirLevel {
-            recorded: FeatureLevel::OLDEST,
-            raise: Arc::new(Ok::<FeatureLevel, Error>),
-        }
-    }
-}
 
 impl Peers {
     /// Sets the level of the data directory, and the way to raise it. Call it before the endpoint is set.

@@ -19,6 +19,7 @@
 //! unreachable.
 
 mod clock;
+mod dir_level;
 mod handshake;
 mod level;
 mod link_rate;
@@ -31,7 +32,7 @@ pub(crate) mod wall_clock;
 pub(crate) use responses::{ensure_result_count, reply_frame};
 
 use crate::peers::clock::ClusterClock;
-use crate::peers::level::DirLevel;
+use crate::peers::dir_level::DirLevel;
 use crate::peers::link_state::PeerLink;
 use crate::peers::unanswered::Unanswered;
 use crate::peers::wall_clock::WallClock;
