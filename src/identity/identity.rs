@@ -277,7 +277,7 @@ pub(crate) mod tests {
     fn missing_file_error_explains_how_to_get_an_identity() {
         let error = Identity::load(Path::new("/nonexistent/identity.dfs")).unwrap_err();
         assert_eq!(error.code, Code::Denied);
-        assert!(error.to_string().contains("admin.dfs"), "{error}");
+        assert!(error.to_string().contains("dfs login"), "{error}");
         assert!(error.to_string().contains("--identity"), "{error}");
     }
 
