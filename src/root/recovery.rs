@@ -11,6 +11,7 @@ use dfs_core::error::{Code, Result};
 use dfs_core::types::{ClusterIncarnation, NodeId, WallTime};
 use dfs_proto::ca::CaState;
 use dfs_proto::{ClusterView, NodeState};
+use std::collections::BTreeSet;
 
 /// The gap that a recovery leaves in the ids that people type, and in the ranges of ids. It is more
 /// than a cluster ever has of nodes, users or groups of users.
@@ -27,6 +28,13 @@ impl RootBatch<'_> {
     ) -> CommandResult {
         let mut nodes = read::nodes(self.view)?;
         if let Some(rollback) = rollback {
+            let users = &rollback.view.accounts.users;
+            let uids: BTreeSet<_> = users.iter().map(|user| user.uid).collect();
+            if uids.len() < users.len() {
+                let why = "a survivor's cluster view has two users with the same uid";
+                let hint = "stop the node with the damaged view, and recover without it";
+                return reject(Code::Conflict, why, hint);
+            }
             let gaps = incarnation.gaps_since(self.cluster.incarnation);
             if rollback.view.version > self.cluster.view {
                 self.restore_view(&rollback.view)?;
@@ -98,6 +106,11 @@ impl RootBatch<'_> {
                 created: self.cluster.time,
             };
             self.put(key(TICKET_KEYS, epoch), encoded(&record));
+        }
+        // A view has the removed users too. One that it lacks is from entries that an earlier recovery
+        // has discarded, and another user may have its uid by now.
+        for old in read::users(self.view)? {
+            self.put(user_key(&old.account.name), None);
         }
         for account in &view.accounts.users {
             let known = read::user(self.view, &account.name)?;

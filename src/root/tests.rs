@@ -680,6 +680,30 @@ fn a_root_group_without_survivors_is_rebuilt_from_a_cached_view() {
 }
 
 #[test]
+fn a_recovery_gives_no_uid_to_two_users() {
+    let with_user = |name: &str| {
+        let mut records = Records::bootstrapped();
+        records.user_after(RootCommand::AddUser(dfs_proto::NewUser {
+            name: name.into(),
+            uid: Some(dfs_core::types::Uid(1_000)),
+            groups: Vec::new(),
+        }));
+        records
+    };
+    let mut stale = with_user("ann");
+    let mut newer = view(&with_user("bob")).unwrap();
+    newer.version += 1;
+
+    let mut damaged = newer.clone();
+    let users = &mut std::sync::Arc::make_mut(&mut damaged.accounts).users;
+    users[1].uid = users[0].uid;
+    assert!(stale.apply_now(recovery(1, Some(damaged))).is_err());
+
+    stale.apply_now(recovery(1, Some(newer.clone()))).unwrap();
+    assert_eq!(view(&stale).unwrap().accounts, newer.accounts);
+}
+
+#[test]
 fn a_finished_recovery_is_not_opened_by_a_duplicate() {
     let mut records = Records::bootstrapped();
     let finish = |number| RootCommand::FinishRecovery(dfs_core::types::ClusterIncarnation(number));
