@@ -89,16 +89,16 @@ fn json_documents_keep_their_fields() {
         env!("CARGO_MANIFEST_DIR"),
         "/testdata/golden/json-fields.txt"
     );
-    if std::env::var_os("DFS_BLESS").is_some() {
-        std::fs::write(path, names.join("\n") + "\n").unwrap();
-    }
     let golden = std::fs::read_to_string(path).unwrap();
     let lost = golden
         .lines()
         .filter(|line| !names.iter().any(|name| name == line));
+    report(lost.map(|name| format!("{name}: scripts rely on this")));
+    if std::env::var_os("DFS_BLESS").is_some() {
+        return std::fs::write(path, names.join("\n") + "\n").unwrap();
+    }
     let new = names
         .iter()
         .filter(|name| !golden.lines().any(|line| line == *name));
-    let lost = lost.map(|name| format!("{name}: scripts rely on this"));
-    report(lost.chain(new.map(|name| format!("{name}: is new; DFS_BLESS=1 records it"))));
+    report(new.map(|name| format!("{name}: is new; DFS_BLESS=1 records it")));
 }
