@@ -56,9 +56,15 @@ pub struct VersionAttrs {
 impl S3Attrs {
     /// Returns those of a file. `live_path` is its path, without `.snap/NAME`.
     pub fn of(file: &FileInfo, live_path: &DfsPath) -> S3Attrs {
+        // An import believes the author of a copy, so the copy must not repeat what others claim.
+        // The first administrator is the only user whom every import believes.
+        let believed = |source: ImportedFrom| match file.author {
+            Uid(0) => source,
+            _ => ImportedFrom::time_only(source.modified),
+        };
         S3Attrs {
             committed: Some(file.committed()),
-            imported_from: file.attrs.extensions.get(),
+            imported_from: file.attrs.extensions.get().map(believed),
             public: PublicAcl::of(&file.attrs, live_path).map(Box::new),
         }
     }
@@ -68,10 +74,7 @@ impl S3Attrs {
         let committed = self.committed?;
         Some(match self.imported_from {
             Some(source) if source.modified <= committed => source,
-            _ => ImportedFrom {
-                modified: committed,
-                etag_hash: 0,
-            },
+            _ => ImportedFrom::time_only(committed),
         })
     }
 }

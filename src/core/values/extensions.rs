@@ -120,6 +120,17 @@ pub struct ImportedFrom {
     pub etag_hash: u64,
 }
 
+impl ImportedFrom {
+    /// Returns a record that keeps `Last-Modified`, but matches no object of an import's source.
+    #[must_use]
+    pub fn time_only(modified: Timestamp) -> ImportedFrom {
+        ImportedFrom {
+            modified,
+            etag_hash: 0,
+        }
+    }
+}
+
 impl Extension for ImportedFrom {
     const TAG: u16 = 6;
 }

@@ -17,8 +17,8 @@ use crate::versioning::object_lock;
 use dfs_access::{Action, Details, PublicObject, Subject};
 use dfs_core::error::{Invalid, Reason, VersioningReason};
 use dfs_core::types::{
-    Compression, Content, FileInfo, Kind, Pages, Precondition, RewriteInfo, SET_ID_BITS,
-    VersionHistory,
+    Compression, Content, FileInfo, ImportedFrom, Kind, Pages, Precondition, RewriteInfo,
+    SET_ID_BITS, VersionHistory,
 };
 use dfs_proto::{AttrChanges, Data, OpOutput, Target, Write};
 
@@ -182,6 +182,13 @@ fn next_version(
         file.author = caller.user.author();
         file.rewritten = Some(caller.wall);
         file.attrs.ctime = caller.wall;
+    }
+    if file.author != current.author
+        && let Some(ImportedFrom { modified, .. }) = current.attrs.extensions.get()
+    {
+        // An import would take the claim of the old author for one of the new.
+        let record = ImportedFrom::time_only(modified);
+        file.attrs.extensions.set(&record);
     }
     file
 }

@@ -360,6 +360,30 @@ def test_the_record_of_a_source_counts_only_if_a_trusted_user_has_written_it(sou
     assert source.sync()["copied"] == 0
 
 
+@pytest.mark.parametrize("verb", ["mirror", "restore"])
+def test_an_administrators_copy_does_not_adopt_the_record_of_another_user(source, cluster, tmp_path, verb):
+    source.bucket += "-adopt"
+    bucket = f"/s3/{source.bucket}"
+    cluster.dfs("mkdir", "--mode", "777", bucket)
+    source.etags = {"k": "opaque"}
+    source.objects = {"k": b"forged"}
+    source.sync(*cluster.login("forger"))
+    source.objects["own"] = b"believed"
+    source.sync("--exclude", "k")
+
+    source.bucket += "-copy"
+    if verb == "mirror":
+        cluster.dfs("mirror", "--to", cluster.login("admin")[1], bucket, f"{bucket}-copy")
+    else:
+        cluster.dfs("backup", "create", bucket, tmp_path / "backup")
+        cluster.dfs("backup", "restore", "-a", tmp_path / "backup", "latest", f"dfs:{bucket}-copy")
+    assert source.copies() == source.objects
+
+    source.objects["k"] = b"honest"
+    assert source.sync()["copied"] == 1
+    assert source.copies() == source.objects
+
+
 def test_bad_arguments_and_a_dry_run_create_nothing(source, cluster, directory):
     source.objects = {"a": b"a"}
     target = f"dfs:{directory}/new"

@@ -7,8 +7,10 @@ use crate::tests::attrs::set_xattr;
 use crate::tests::content_support::{CHUNK, chunks, data, keeping, replace, reserve};
 use crate::tests::lease_support::set_range;
 use dfs_core::error::{Code, Invalid, Reason};
-use dfs_core::types::{Compression, Extent, Policy, Precondition, Redundancy};
-use dfs_proto::{AttrChanges, Body, Edit, Effect, Op, RangeMode};
+use dfs_core::types::{
+    Compression, Extent, ImportedFrom, Policy, Precondition, Redundancy, Timestamp,
+};
+use dfs_proto::{AttrChanges, Body, Edit, Effect, Op, RangeMode, SourceAttrs};
 
 const CODE: Redundancy = Redundancy { data: 4, parity: 2 };
 
@@ -139,6 +141,35 @@ fn a_rewrite_gives_an_ordinary_user_no_new_power() {
         shard.user = user;
         let etag = shard.op(op(&shard)).etag;
         assert_eq!(shard.file("/d/f").content_etag(), etag);
+    }
+}
+
+#[test]
+fn a_rewrite_does_not_make_the_record_of_an_import_the_claim_of_another_user() {
+    let record = ImportedFrom {
+        modified: Timestamp::default(),
+        etag_hash: 1,
+    };
+    let time_only = ImportedFrom::time_only(record.modified);
+    for (user, expected) in [(admin(), record), (ann(), record), (bob(), time_only)] {
+        let mut shard = keeping(1);
+        shard.mkdir("/d");
+        shard.op(set_attrs("/d", AttrChanges::mode(0o777)));
+        shard.op(replace("/d/f", data(chunks(1..3)), Precondition::Absent));
+        let source = SourceAttrs {
+            imported_from: Some(record),
+            ..SourceAttrs::default()
+        };
+        let changes = AttrChanges {
+            uid: Some(user.uid),
+            source: Some(Box::new(source)),
+            ..AttrChanges::default()
+        };
+        shard.user = admin();
+        shard.op(set_attrs("/d/f", changes));
+        shard.user = user;
+        shard.op(rewrite(chunks(3..5), shard.current("/d/f")));
+        assert_eq!(shard.file("/d/f").attrs.extensions.get(), Some(expected));
     }
 }
 
