@@ -20,7 +20,7 @@
 //! | [`quota`] | quotas, and the exchange of their usage |
 //! | `accounts`, [`key_id`] | users, groups and access keys; the forms of a key's id |
 //! | `change::op`, `change::data`, `change::reply` | the changes of the namespace, and their results |
-//! | `change::facts` | the paths of each change, and what else its checks need to know |
+//! | `change::facts`, `change::path_role` | the paths of each change, and what else its checks need to know |
 //! | `change::lease`, `read::lock_query` | locks and their tokens; waiting for a lock, and asking who holds it |
 //! | `change::multipart` | the listings of multipart uploads and their parts |
 //! | `change::snapshot` | the operations on snapshots and schedules, and their listing |
@@ -100,7 +100,7 @@ pub use admin::{
 };
 pub use change::conversion::{ColdDir, ConversionCounts, ConversionRecord};
 pub use change::data::{Data, Staged};
-pub use change::facts::{Address, OpFacts, PathRole};
+pub use change::facts::{Address, OpFacts};
 pub use change::lease::{
     ByteRange, FileLocation, Held, LeaseInfo, LeaseOp, LeaseTarget, LockScope, LockToken,
     LockTokens, RangeMode,
@@ -115,6 +115,7 @@ pub use change::op::{
     MultipartStep, Mutation, Op, PosixOptions, Removal, SourceAttrs, Target, UploadRef, Write,
     XattrChange,
 };
+pub use change::path_role::PathRole;
 pub use change::policy::{AllowLowerTolerance, LifecycleRecord};
 pub use change::reply::{
     Effect, OpOutput, OpResult, Origin, PosixAttrs, Rejection, is_deferred, is_rejected,

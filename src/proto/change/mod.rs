@@ -8,6 +8,7 @@ pub(crate) mod lookup;
 pub(crate) mod multipart;
 pub(crate) mod object;
 pub(crate) mod op;
+pub(crate) mod path_role;
 pub(crate) mod policy;
 pub(crate) mod reply;
 pub(crate) mod snapshot;
