@@ -252,10 +252,30 @@ mod slow {
         );
     }
 
-    #[test]
-    fn nor_do_those_of_many_more_seeds() {
-        for seed in 40..500 {
+    /// A seed takes about 3 s. In one test, all would come close to the time limit of nextest.
+    fn attack_all(seeds: std::ops::Range<u64>) {
+        for seed in seeds {
             super::attack(seed);
         }
+    }
+
+    #[test]
+    fn nor_do_those_of_the_seeds_up_to_150() {
+        attack_all(40..150);
+    }
+
+    #[test]
+    fn nor_do_those_of_the_seeds_up_to_260() {
+        attack_all(150..260);
+    }
+
+    #[test]
+    fn nor_do_those_of_the_seeds_up_to_380() {
+        attack_all(260..380);
+    }
+
+    #[test]
+    fn nor_do_those_of_the_seeds_up_to_500() {
+        attack_all(380..500);
     }
 }
