@@ -2,7 +2,8 @@
 //!
 //! Of a directory's totals, only the number of directories is kept up to date.
 
-use super::tree::{Node, Tree, UNVERSIONED, ancestors};
+use super::node::Node;
+use super::tree::{Tree, UNVERSIONED, ancestors};
 use crate::state::reported::{new_attrs, set_attrs, written};
 use bytes::Bytes;
 use dfs_access::Acls;

@@ -22,7 +22,7 @@
 //! - `leases`: the delegations held; `demand`: which to ask for; `queue`: the queued changes
 //! - `predict`: the result that a shard will give an operation; `apply`: its effect on the cache
 //! - `conditions`: what a queued operation expects; `losses`: the changes that were rejected
-//! - `tree`: the cache; `footprint`: the paths that an operation changes
+//! - `tree`, `node`: the cache; `footprint`: the paths that an operation changes
 
 mod api;
 mod apply;
@@ -36,6 +36,7 @@ mod holder;
 mod leases;
 mod lifecycle;
 mod losses;
+mod node;
 mod predict;
 mod queue;
 mod reads;

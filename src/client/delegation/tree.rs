@@ -1,17 +1,16 @@
 //! Pure: the cached part of the namespace. It does not know which of its entries are current.
 
 use super::footprint::Footprint;
+use super::node::{Listed, Node, RESOLVED_FILES_MAX, entry_bytes, node_bytes};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::{MIB, TICKET_TTL_MS};
-use dfs_core::types::{DfsPath, DirVersion, FileInfo, Kind, Name, Xattrs};
+use dfs_core::types::{DfsPath, DirVersion, FileInfo, Name, Xattrs};
 use dfs_proto::{
     DirInfo, EntryInfo, ExtentPage, LocatedExtent, Page, ReadTicket, RenewalTicket, Resolved,
 };
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
-use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::time::Duration;
 
 /// Memory of all entries: about 130,000. A full cache is emptied, which costs one request for each
@@ -21,8 +20,6 @@ const ENTRY_BYTES_MAX: usize = 64 * MIB as usize;
 const CONTENT_BYTES_MAX: u64 = 32 * MIB;
 /// Entries of one directory up to which lookups list it, so that a huge one does not fill the cache.
 const LISTED_ENTRIES_MAX: usize = 32_768;
-/// Files that one request resolves for a sequential reader. They have 1 MiB of inline content at most.
-const RESOLVED_FILES_MAX: usize = 64;
 /// Opens in order that are unlikely to be a coincidence.
 const OPENS_IN_ORDER_MIN: u64 = 4;
 /// For how long cached tickets and proofs are handed out. A reader takes them for new, and uses them
@@ -41,30 +38,6 @@ pub(super) struct Tree {
     last_content: u64,
     /// Files in a row that were the next of their directory when they were opened.
     opens_in_order: u64,
-}
-
-/// What is known about a path and those below it. The default is nothing.
-#[derive(Default)]
-pub(super) struct Node {
-    /// `None`: unknown. `Some(None)`: the name is free.
-    entry: Option<Option<Box<EntryInfo>>>,
-    /// The key of a file's content, which may have been evicted.
-    content: Option<u64>,
-    children: BTreeMap<Box<str>, Node>,
-    listed: Listed,
-    /// The file in this directory that was opened last.
-    last_opened: Option<Name>,
-}
-
-/// The names of a directory that are free unless they have a node.
-#[derive(Default)]
-enum Listed {
-    #[default]
-    Nothing,
-    /// None, because the directory cannot be listed.
-    Failed,
-    UpTo(Name),
-    All,
 }
 
 /// A [`Resolved`] without its attributes, which change more often.
@@ -410,67 +383,6 @@ impl Tree {
     }
 }
 
-impl Node {
-    /// Returns whether a file follows the one that was opened last, or is the first. One file may lie
-    /// between, because archivers do not open empty ones.
-    fn is_next(&self, name: &Name) -> bool {
-        let last = self.last_opened.as_ref().filter(|last| *last < name);
-        let mut next = self.files_after(last).take(2);
-        next.any(|(other, _)| other == name.as_str())
-    }
-
-    fn files_after<'a>(
-        &'a self,
-        after: Option<&'a Name>,
-    ) -> impl Iterator<Item = (&'a str, &'a Node)> {
-        let near = self.children_after(after).take(RESOLVED_FILES_MAX);
-        near.filter(|(_, child)| matches!(&child.entry, Some(Some(it)) if it.kind() == Kind::File))
-    }
-
-    fn children_after(
-        &self,
-        after: Option<&Name>,
-    ) -> impl Iterator<Item = (&str, &Node)> + use<'_> {
-        let start = after.map_or(Bound::Unbounded, |name| Bound::Excluded(name.as_str()));
-        let children = self.children.range::<str, _>((start, Bound::Unbounded));
-        children.map(|(name, child)| (&**name, child))
-    }
-
-    /// Drops the nodes of the names in a page's range that it does not have.
-    fn drop_unlisted(&mut self, after: Option<&Name>, end: &Listed, page: &Page) {
-        let find = |name: &str| {
-            page.entries
-                .binary_search_by(|(it, _)| it.as_str().cmp(name))
-        };
-        let names = self.children_after(after).map(|(name, _)| name);
-        let free = names
-            .take_while(|name| end.has(name))
-            .filter(|name| find(name).is_err());
-        for name in Vec::from_iter(free.map(str::to_owned)) {
-            self.children.remove(name.as_str());
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        let own = self.entry.iter().flatten().map(|info| entry_bytes(info));
-        let below = self
-            .children
-            .iter()
-            .map(|(name, child)| node_bytes(name) + child.bytes());
-        own.chain(below).sum()
-    }
-}
-
-impl Listed {
-    fn has(&self, name: &str) -> bool {
-        match self {
-            Listed::Nothing | Listed::Failed => false,
-            Listed::UpTo(last) => name <= last.as_str(),
-            Listed::All => true,
-        }
-    }
-}
-
 /// Returns the directories above a path, from its parent up.
 pub(super) fn ancestors(path: &DfsPath) -> impl Iterator<Item = DfsPath> + use<> {
     std::iter::successors(path.parent(), DfsPath::parent)
@@ -478,13 +390,4 @@ pub(super) fn ancestors(path: &DfsPath) -> impl Iterator<Item = DfsPath> + use<>
 
 fn names(path: &DfsPath) -> impl Iterator<Item = &str> {
     path.as_str().split('/').filter(|name| !name.is_empty())
-}
-
-/// The pages of a B-tree are about half full.
-fn node_bytes(name: &str) -> usize {
-    2 * size_of::<Node>() + name.len()
-}
-
-fn entry_bytes(info: &EntryInfo) -> usize {
-    size_of::<EntryInfo>() + codec::encoded_len(info)
 }
