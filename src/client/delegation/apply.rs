@@ -2,7 +2,6 @@
 //!
 //! Of a directory's totals, only the number of directories is kept up to date.
 
-use super::node::Node;
 use super::tree::{Tree, UNVERSIONED, ancestors};
 use crate::state::reported::{new_attrs, set_attrs, written};
 use bytes::Bytes;
@@ -204,7 +203,7 @@ fn rename(
         count_dirs(tree, to, dirs - replaced);
     }
     change_attrs(tree.info_mut(from)?)?.ctime = time;
-    let node = tree.replace(from, Node::default());
+    let node = tree.take(from);
     tree.remove(from);
     tree.replace(to, node);
     change_parent(tree, from, Some(time));

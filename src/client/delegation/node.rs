@@ -59,8 +59,8 @@ impl Node {
         children.map(|(name, child)| (&**name, child))
     }
 
-    /// Drops the nodes of the names in a page's range that it does not have.
-    pub fn drop_unlisted(&mut self, after: Option<&Name>, end: &Listed, page: &Page) {
+    /// Removes and returns the nodes of the names in a page's range that it does not have.
+    pub fn take_unlisted(&mut self, after: Option<&Name>, end: &Listed, page: &Page) -> Vec<Node> {
         let find = |name: &str| {
             page.entries
                 .binary_search_by(|(it, _)| it.as_str().cmp(name))
@@ -69,9 +69,10 @@ impl Node {
         let free = names
             .take_while(|name| end.has(name))
             .filter(|name| find(name).is_err());
-        for name in Vec::from_iter(free.map(str::to_owned)) {
-            self.children.remove(name.as_str());
-        }
+        Vec::from_iter(free.map(str::to_owned))
+            .iter()
+            .filter_map(|name| self.children.remove(name.as_str()))
+            .collect()
     }
 
     pub fn bytes(&self) -> usize {

@@ -6,7 +6,6 @@ use super::demand::Demand;
 use super::footprint::Footprint;
 use super::leases::{Delegation, Leases};
 use super::losses::Losses;
-use super::node::Node;
 use super::predict::Predictor;
 use super::queue::{Queue, QueuedChange};
 use super::tree::{Tree, ancestors};
@@ -123,11 +122,7 @@ impl State {
             return;
         }
         current.retain(|dir| dir.is_at_or_below(path));
-        let kept = Vec::from_iter(
-            current
-                .iter()
-                .map(|dir| self.tree.replace(dir, Node::default())),
-        );
+        let kept = Vec::from_iter(current.iter().map(|dir| self.tree.take(dir)));
         self.tree.reset(path);
         // In reverse, because they may be nested.
         for (dir, node) in current.iter().zip(kept).rev() {

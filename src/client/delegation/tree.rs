@@ -248,10 +248,12 @@ impl Tree {
             Some(last) => Listed::UpTo(last.clone()),
             None => return,
         };
-        let node = self.node_mut(dir);
         if changes.is_empty() {
-            node.drop_unlisted(after, &end, page);
+            for node in self.node_mut(dir).take_unlisted(after, &end, page) {
+                self.discard(node);
+            }
         }
+        let node = self.node_mut(dir);
         let is_adjacent = after.is_none_or(|after| node.listed.has(after.as_str()));
         if is_adjacent && !matches!(&end, Listed::UpTo(last) if node.listed.has(last.as_str())) {
             node.listed = end;
@@ -295,8 +297,11 @@ impl Tree {
 
     fn set_content(&mut self, path: &DfsPath, content: Content) {
         self.last_content += 1;
-        self.contents.insert(self.last_content, content);
-        self.node_mut(path).content = Some(self.last_content);
+        let key = self.last_content;
+        if let Some(former) = self.node_mut(path).content.replace(key) {
+            self.contents.remove(&former);
+        }
+        self.contents.insert(key, content);
     }
 
     pub fn set_last_opened(&mut self, dir: &DfsPath, name: Name) {
@@ -314,18 +319,32 @@ impl Tree {
         self.find_mut(path)?.entry.as_mut()?.as_deref_mut()
     }
 
-    /// Replaces all that is known at and below a path, and returns it.
-    pub fn replace(&mut self, path: &DfsPath, node: Node) -> Node {
-        std::mem::replace(self.node_mut(path), node)
+    /// Removes all that is known at and below a path, for a later [`replace`](Self::replace).
+    pub fn take(&mut self, path: &DfsPath) -> Node {
+        std::mem::take(self.node_mut(path))
+    }
+
+    /// Replaces all that is known at and below a path.
+    pub fn replace(&mut self, path: &DfsPath, node: Node) {
+        let former = std::mem::replace(self.node_mut(path), node);
+        self.discard(former);
+    }
+
+    /// Frees the contents at and below a node that has left the tree.
+    fn discard(&mut self, node: Node) {
+        let mut nodes = vec![node];
+        while let Some(node) = nodes.pop() {
+            if let Some(key) = node.content {
+                self.contents.remove(&key);
+            }
+            nodes.extend(node.children.into_values());
+        }
     }
 
     /// Drops all that is known at and below a path.
     pub fn reset(&mut self, path: &DfsPath) {
-        if self.node(path).is_none() && self.get(path).is_none() {
-            return;
-        }
-        if let Some(key) = self.replace(path, Node::default()).content {
-            self.contents.remove(&key);
+        if self.node(path).is_some() || self.get(path).is_some() {
+            self.replace(path, Node::default());
         }
     }
 
@@ -390,4 +409,49 @@ pub(super) fn ancestors(path: &DfsPath) -> impl Iterator<Item = DfsPath> + use<>
 
 fn names(path: &DfsPath) -> impl Iterator<Item = &str> {
     path.as_str().split('/').filter(|name| !name.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::types::{DirTag, FileId, WallTime};
+
+    fn path(text: &str) -> DfsPath {
+        DfsPath::parse(text).unwrap()
+    }
+
+    /// Caches three contents, makes a change, and returns the number of contents that still take memory.
+    fn contents_after(change: impl FnOnce(&mut Tree)) -> usize {
+        let mut tree = Tree::default();
+        for file in ["/d/e/f", "/d/g", "/h"] {
+            tree.set_inline_content(&path(file), Bytes::from_static(b"old"));
+        }
+        change(&mut tree);
+        tree.contents.len()
+    }
+
+    #[test]
+    fn a_content_is_freed_as_soon_as_no_path_has_it() {
+        let overwrite = |tree: &mut Tree| tree.set_inline_content(&path("/h"), Bytes::new());
+        assert_eq!(contents_after(overwrite), 3);
+        assert_eq!(contents_after(|tree| tree.reset(&path("/d"))), 1);
+        assert_eq!(contents_after(|tree| tree.remove(&path("/d/e"))), 2);
+        let empty = Page {
+            dir: DirTag {
+                id: FileId(2),
+                version: DirVersion(1),
+            },
+            entries: Vec::new(),
+            more: false,
+            time: WallTime(0),
+        };
+        let list_nothing = |tree: &mut Tree| tree.set_page(&path("/d"), None, &empty, &[]);
+        assert_eq!(contents_after(list_nothing), 1);
+        let rename = |tree: &mut Tree| {
+            let node = tree.take(&path("/h"));
+            tree.replace(&path("/d/g"), node);
+            assert_eq!(tree.inline_content(&path("/d/g")).unwrap(), "old");
+        };
+        assert_eq!(contents_after(rename), 2);
+    }
 }

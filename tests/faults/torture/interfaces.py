@@ -284,7 +284,7 @@ class Mount:
         self.path, self.log_file, self.has_write_behind = path, log_file, has_write_behind
         path.mkdir()
         # A larger cache would take most of the run to fill, and look like a leak.
-        flags = ["--identity", identity, "--timeout", f"{OUTCOME_SECONDS}s", "--cache-size", "16MiB"]
+        flags = ["--identity", identity, "--timeout", f"{OUTCOME_SECONDS}s", "--cache-size", "4MiB"]
         flags += ["--write-behind"] if has_write_behind else []
         command = ["setpriv", "--pdeathsig", "KILL", binary, "mount", *flags, BUCKETS, path]
         with log_file.open("wb") as log:
