@@ -193,7 +193,8 @@ def test_page_is_full_after_many_entries_that_are_not_keys(cluster, s3, bucket):
         cluster.dfs("batch", "-", input="\n".join(lines).encode())
 
     keys = [f"z{number:04}" for number in range(1001)]
-    create("symlink", range(10_000), target="z0000")
+    for first in range(0, 10_000, 1_000):
+        create("symlink", range(first, first + 1_000), target="z0000")
     create("put", keys, data="")
     page = s3.list_objects_v2(Bucket=bucket, MaxKeys=5000)
     assert (items_of(page), page["IsTruncated"]) == (keys[:1000], True)

@@ -125,12 +125,13 @@ fn followers_serve_reads_and_only_bounded_ones_when_cut_off() {
 fn a_validator_holds_until_something_changes_and_opens_nothing() {
     let cluster = cluster_with_ann(1);
     let create = |number| format!("{{\"op\":\"put\",\"path\":\"/d/f{number}\",\"data\":\"\"}}\n");
-    cluster.write(
-        "batch",
-        String::from_iter((0..10_000).map(create)).as_bytes(),
-    );
     cluster.dfs(&["mkdir", "/d"]).ok();
-    cluster.dfs(&["-q", "batch", "batch"]).ok();
+    // As one batch, these take an unoptimised build on a busy machine longer than a request may.
+    for first in (0..10_000).step_by(1_000) {
+        let batch = String::from_iter((first..first + 1_000).map(create));
+        cluster.write("batch", batch.as_bytes());
+        cluster.dfs(&["-q", "batch", "batch"]).ok();
+    }
     let run = |verb: &[&str], known: Option<&str>| {
         let mut args = vec!["--identity", "ann", "--json"];
         args.extend(verb);

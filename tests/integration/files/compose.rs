@@ -86,7 +86,9 @@ fn concat_joins_ten_thousand_sources_or_changes_nothing() {
         put(&node, &format!("/from/{index}"), part);
     }
     let sources = ["/from/0", "/from/1", "/from/2", "/from/3"].repeat(2_500);
-    let concat = |more: &[&str]| node.dfs(&[&["--json", "concat"], &sources[..], more].concat());
+    // The largest request there is, in an unoptimised build.
+    let verb = ["--json", "--timeout=5m", "concat"];
+    let concat = |more: &[&str]| node.dfs(&[&verb, &sources[..], more].concat());
     let joined = concat(&["/to/all"]).json();
     assert_eq!(joined["reused_bytes"], 2_500 * 20_000);
     assert_eq!(joined["size"], 2_500 * 20_200);
