@@ -197,6 +197,8 @@ impl Entries {
         for meta in self.metas.drain(..count) {
             released.add(&meta);
         }
+        // A group that was busy once would otherwise keep megabytes while it is idle.
+        self.metas.shrink_to(2 * self.metas.len());
         self.purged = upto;
         released
     }
@@ -322,6 +324,14 @@ mod tests {
         assert_eq!(log.last(), at(1, 5));
         log.purge(at(3, 90));
         assert_eq!((log.last(), log.first_index()), (at(3, 90), LogIndex(91)));
+    }
+
+    #[test]
+    fn purge_frees_the_memory_of_the_dropped_entries() {
+        let mut log = Entries::default();
+        (0..100_000).for_each(|_| log.push(entry_meta(1, 1)));
+        log.purge(at(1, 99_990));
+        assert!(log.metas.capacity() <= 20, "{}", log.metas.capacity());
     }
 
     #[test]
