@@ -305,3 +305,30 @@ async fn appends_are_not_blocked_by_a_pending_unbatched_message() {
         }
     }
 }
+
+#[tokio::test]
+async fn nodes_that_have_left_keep_no_tasks_of_the_transport() {
+    let env = real::env(Handle::current());
+    let leader = TestPeer::new(&env, &TestCredentials::new(&env), CALLER, 1).await;
+    let transport = Transport::new(env.clone(), env, leader.peers.clone());
+    let tasks = || Handle::current().metrics().num_alive_tasks();
+    let before = tasks();
+    for node in (10..110).map(NodeId) {
+        let route = Route {
+            node,
+            group: GroupId::FIRST,
+            from: ReplicaId(1),
+            to: ReplicaId(2),
+        };
+        let message = codec::segments::Segments::encode(&"entries", &[]);
+        let sent = transport.call(route, SendMode::Immediate, message, WAIT);
+        sent.await.expect_err("the node has no address");
+    }
+    let ended = async {
+        // Only the two queues of the last node remain.
+        while tasks() > before + 2 {
+            tokio::task::yield_now().await;
+        }
+    };
+    assert!(tokio::time::timeout(WAIT, ended).await.is_ok());
+}

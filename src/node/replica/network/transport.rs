@@ -70,6 +70,11 @@ impl Transport {
 
     fn queues(&self, node: NodeId) -> Queues {
         let mut all = self.queues.lock();
+        if !all.contains_key(&node) {
+            // The tasks for nodes that have left the cluster end with their queues.
+            let members = self.peers.addresses();
+            all.retain(|id, _| members.iter().any(|member| member.node == *id));
+        }
         let made = all.entry(node).or_insert_with(|| Queues {
             immediate: self.queue(node, SendMode::Immediate),
             heartbeats: self.queue(node, SendMode::Heartbeat),
@@ -159,7 +164,7 @@ impl PeerTransport for Transport {
     }
 }
 
-/// Batches the messages queued for one node and sends them, until the transport is dropped.
+/// Batches the messages queued for one node and sends them, until its queue is dropped.
 /// Connection work runs on `env`; this task and those that wait for responses run on `home`.
 async fn batch_loop(
     env: Env,
