@@ -20,12 +20,7 @@ pub struct Scale {
     pub settings: &'static [(&'static str, &'static str)],
 }
 
-pub const SETTINGS: [(&str, &str); 3] = [
-    // The default, which `Cluster` would otherwise lower.
-    ("DFS_LOG_SEGMENT_SIZE", "64MiB"),
-    ("DFS_CHUNK_SIZE", "1MiB"),
-    ("DFS_OFFLINE_AFTER", "15s"),
-];
+pub const SETTINGS: [(&str, &str); 2] = [("DFS_CHUNK_SIZE", "1MiB"), ("DFS_OFFLINE_AFTER", "15s")];
 
 pub static SMALL: Scale = Scale {
     nodes: 3,
@@ -38,8 +33,12 @@ pub static SMALL: Scale = Scale {
     redundancies: &["--ec=2+1", "--ec=2+1", "--replicas=2", "--replicas=3"],
     // None is old enough to expire, so only their number is limited.
     versions_kept: dfs_core::limits::VERSIONS_MAX as usize,
-    // About the entries of two clients, so that automatic splits happen too.
-    settings: &[("DFS_SPLIT_ENTRIES", "30")],
+    settings: &[
+        // About the entries of two clients, so that automatic splits happen too.
+        ("DFS_SPLIT_ENTRIES", "30"),
+        // The default, which `Cluster` would otherwise lower.
+        ("DFS_LOG_SEGMENT_SIZE", "64MiB"),
+    ],
 };
 
 pub static LARGE: Scale = Scale {
@@ -56,6 +55,9 @@ pub static LARGE: Scale = Scale {
     settings: &[
         // About the entries of three tenants.
         ("DFS_SPLIT_ENTRIES", "1000"),
+        // A node keeps four segments, and their index in memory. At the default size, that index
+        // takes up to an hour of this workload to reach its level.
+        ("DFS_LOG_SEGMENT_SIZE", "16MiB"),
         ("DFS_KEEP_VERSIONS", "2"),
         ("DFS_KEEP_FOR", "0s"),
         ("DFS_GRACE", "30s"),
