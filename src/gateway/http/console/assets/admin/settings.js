@@ -27,6 +27,7 @@ const NOTES = {
   s3_public_writes: "a bucket may allow writes without a signature",
   s3_signature_v2: "S3 accepts signature version 2",
   conversion_rate: "how much of the cold files one node converts in a second",
+  session_max: "the longest life of temporary credentials",
   lifecycle_day: "the length of a day in lifecycle rules; only for tests",
   delegations: "mounts may cache under delegations",
   http_enrollment: "the console may give ordinary users access; only `dfs config set` changes this",
