@@ -32,7 +32,7 @@ def test_a_removed_key_ends_an_idle_session(cluster, open_console):
     console = open_console(cluster.nodes[0], key)
     console.go("Keys")
     cluster.dfs("key", "rm", key.access_key)
-    expect(console.alert("Your access key was removed or has expired")).to_be_visible()
+    expect(console.alert("Your access key or session was removed or has expired")).to_be_visible()
     console.submit_key(key)
     expect(console.alert("the key was removed")).to_be_visible()
 

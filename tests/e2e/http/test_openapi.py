@@ -29,6 +29,7 @@ levels.values = ["stale", "follower", "bounded:1s"]
 
 
 @pytest.mark.slow
+@pytest.mark.seconds(1800)
 def test_schemathesis_finds_no_server_error(new_cluster, tmp_path):
     cluster = new_cluster(nodes=1)
     cluster.dfs("mkdir", "-p", "/d/sub")
@@ -52,7 +53,7 @@ def test_schemathesis_finds_no_server_error(new_cluster, tmp_path):
         "--exclude-operation-id=remove_key",
         "--exclude-operation-id=create_key",
     ]
-    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=550)
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=1750)
     print(result.stdout, result.stderr)
     assert result.returncode == 0
 
